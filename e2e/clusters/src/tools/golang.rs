@@ -12,6 +12,12 @@ use sha2::{Digest, Sha256};
 use crate::command;
 use crate::progress::Step;
 
+/// Inlining and debug information take much of the compiler's time, and a test cluster needs neither. The standard library
+/// keeps its inlining, because the programs spend most of their time in it.
+const COMPILER_FLAGS: [&str; 2] = ["-gcflags=all=-l -dwarf=false", "-gcflags=std=-dwarf=false"];
+/// The compiler collects garbage less often while it has enough memory.
+const COMPILER_MEMORY: [(&str, &str); 2] = [("GOGC", "400"), ("GOMEMLIMIT", "3GiB")];
+
 /// A program from a Go module. Its `go.mod` and `go.sum` are in `e2e/clusters/tools/<module>`.
 #[derive(Debug)]
 pub(crate) struct GoProgram {
@@ -58,6 +64,8 @@ impl GoProgram {
         build
             .args(["build", "-trimpath", "-mod=readonly", "-buildvcs=false", "-ldflags"])
             .arg(format!("-s -w {}", self.link_flags))
+            .args(COMPILER_FLAGS)
+            .envs(COMPILER_MEMORY)
             .arg("-o")
             .arg(&unfinished)
             .arg(self.package);
@@ -94,7 +102,10 @@ impl GoProgram {
             }
         };
         let mut hash = Sha256::new();
-        for part in [version.trim(), env::consts::ARCH, self.package, self.link_flags] {
+        for part in [version.trim(), env::consts::ARCH, self.package, self.link_flags]
+            .into_iter()
+            .chain(COMPILER_FLAGS)
+        {
             hash.update(part.as_bytes());
             hash.update([0]);
         }
