@@ -96,6 +96,14 @@ pub(crate) fn save() -> Result<()> {
     remove(&old)
 }
 
+/// Copies the dependencies that this checkout has compiled for system tests into another checkout.
+pub(crate) fn share_dependencies(checkout: &Path) -> Result<()> {
+    Profile::Quick.folders().iter().try_for_each(|name| {
+        let folder = Path::new("target").join(name);
+        copy(&e2e::repository().join(&folder), &checkout.join(&folder), Units::Dependencies)
+    })
+}
+
 /// The cache folder for the current versions, build profiles and compiler. The lock keeps other checkouts out.
 struct Cache {
     folder: PathBuf,
@@ -120,9 +128,9 @@ impl Cache {
     }
 
     /// Cargo's folder for each profile and platform, with the folder of its copy.
-    fn folders(&self) -> [(PathBuf, PathBuf); 2] {
-        let platform = format!("{}-unknown-linux-gnu/{}", std::env::consts::ARCH, Profile::Quick.name());
-        ["debug", &platform].map(|name| {
+    fn folders(&self) -> [(PathBuf, PathBuf); 3] {
+        let [host, platform] = Profile::Quick.folders();
+        ["debug", &host, &platform].map(|name| {
             (e2e::repository().join("target").join(name), self.folder.join(name.replace('/', "-")))
         })
     }

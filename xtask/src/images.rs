@@ -1,7 +1,7 @@
 //! `cargo xtask images`: builds our programs as static binaries, and container images for broker and operator.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -12,7 +12,7 @@ use crate::cargo::cargo;
 use crate::cluster::Location;
 
 /// Packages that get an image. The binary and the image have the name of the package.
-const IMAGE_PACKAGES: [&str; 2] = ["mainstay-broker", "mainstay-operator"];
+pub(crate) const IMAGE_PACKAGES: [&str; 2] = ["mainstay-broker", "mainstay-operator"];
 
 /// The command line program for users.
 const CLI_PACKAGE: &str = "mainstay";
@@ -51,21 +51,56 @@ pub(crate) enum Profile {
 
 impl Profile {
     /// Its name in `Cargo.toml`, and of its folder.
-    pub(crate) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Release => "release",
             Self::Quick => "quick",
         }
     }
+
+    /// Its folders in `target`: the one for macros and build scripts, and the one for everything else. Without the first,
+    /// cargo compiles nearly all of the second again.
+    pub(crate) fn folders(self) -> [String; 2] {
+        [self.name().to_owned(), format!("{}/{}", platform(), self.name())]
+    }
+
+    /// A cargo command that builds these programs as static binaries.
+    pub(crate) fn build_command(self, mut cargo: Command, programs: &[&'static str]) -> Command {
+        // With an explicit `--target`, the flags do not apply to build scripts and macros, which cannot be static.
+        cargo
+            .args(["build", "--locked", "--profile", self.name(), "--target", &platform()])
+            .env("RUSTFLAGS", "-C target-feature=+crt-static")
+            // Cargo would use this variable instead and ignore the flag above.
+            .env_remove("CARGO_ENCODED_RUSTFLAGS");
+        let packages = match self {
+            Self::Release => programs.to_vec(),
+            // The packages decide the features of the dependencies, which demo and tests share.
+            Self::Quick => product().chain(TEST_PACKAGES).collect(),
+        };
+        cargo.args(packages.iter().flat_map(|package| ["--package", package]));
+        cargo.args(programs.iter().flat_map(|program| ["--bin", program]));
+        cargo
+    }
+}
+
+fn platform() -> String {
+    format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
 }
 
 /// The programs that were built.
 #[derive(Debug)]
 pub(crate) struct Programs {
     binaries: Vec<Binary>,
+    /// The tag of their images.
+    tag: &'static str,
 }
 
 impl Programs {
+    /// Broker and operator in this folder, whose images get this tag.
+    pub(crate) fn in_folder(folder: &Path, tag: &'static str) -> Self {
+        Self { binaries: IMAGE_PACKAGES.map(|name| Binary { name, path: folder.join(name) }).into(), tag }
+    }
+
     /// Loads the images on every node of the cluster.
     pub(crate) fn load(&self, cluster: &dyn Cluster) -> Result<()> {
         let step = Step::start(format!("loading the images on {} nodes", cluster.nodes().len()), "");
@@ -76,11 +111,11 @@ impl Programs {
         Ok(())
     }
 
-    /// Writes the images, tagged `dev`, and returns the paths of the archives.
+    /// Writes the images, and returns the paths of the archives.
     fn images(&self) -> Result<Vec<PathBuf>> {
         let folder = mainstay_clusters::work_folder().join("images");
         let in_images = self.binaries.iter().filter(|binary| IMAGE_PACKAGES.contains(&binary.name));
-        in_images.map(|binary| write_image(binary, &folder)).collect()
+        in_images.map(|binary| write_image(binary, self.tag, &folder)).collect()
     }
 
     /// Changes with every build of the operator, because the tag of the image does not.
@@ -125,7 +160,7 @@ fn build_packages(
     );
     let binaries = build_binaries(profile, packages)?;
     step.done();
-    Ok(Programs { binaries })
+    Ok(Programs { binaries, tag: "dev" })
 }
 
 #[derive(Debug)]
@@ -138,19 +173,8 @@ fn build_binaries(
     profile: Profile,
     packages: impl Iterator<Item = &'static str> + Clone,
 ) -> Result<Vec<Binary>> {
-    // With an explicit `--target`, the flags do not apply to build scripts and macros, which cannot be static.
-    let target = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
-    let mut cargo = cargo();
-    cargo
-        .args(["build", "--locked", "--profile", profile.name(), "--bins", "--target", &target])
-        .args(["--message-format", "json-render-diagnostics"])
-        .env("RUSTFLAGS", "-C target-feature=+crt-static")
-        // Cargo would use this variable instead and ignore the flag above.
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .stderr(Stdio::inherit());
-    for package in packages.clone() {
-        cargo.args(["--package", package]);
-    }
+    let mut cargo = profile.build_command(cargo(), &packages.clone().collect::<Vec<_>>());
+    cargo.args(["--message-format", "json-render-diagnostics"]).stderr(Stdio::inherit());
     let built = cargo.output().context("start cargo")?;
     ensure!(built.status.success(), "cargo could not build the images' programs ({})", built.status);
     let messages = String::from_utf8(built.stdout).context("read cargo's messages")?;
@@ -183,10 +207,10 @@ fn executable(messages: &str, name: &str) -> Option<PathBuf> {
         .find_map(|artifact| artifact.executable.filter(|_| artifact.target.name == name))
 }
 
-fn write_image(binary: &Binary, folder: &Path) -> Result<PathBuf> {
+fn write_image(binary: &Binary, tag: &str, folder: &Path) -> Result<PathBuf> {
     let path = format!("/{}", binary.name);
     let archive = folder.join(format!("{}.tar", binary.name));
-    Image::new(format!("{}:dev", binary.name))
+    Image::new(format!("{}:{tag}", binary.name))
         .entrypoint([&path])
         .label("org.opencontainers.image.title", binary.name)
         .label("org.opencontainers.image.version", env!("CARGO_PKG_VERSION"))

@@ -1,38 +1,36 @@
-//! The broker of the previous version, for tests that upgrade it. It is compiled from the history of this repository,
-//! once, and then stays in the tools' cache.
+//! Broker and operator of the previous version, for tests that upgrade them. They are compiled from the history of this
+//! repository, once, and then stay in the tools' cache.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use mainstay_clusters::{Step, output, succeeds};
 
 use crate::cargo::cargo_in_background;
-use crate::e2e;
+use crate::images::{IMAGE_PACKAGES, Profile, Programs};
+use crate::{compiled, e2e};
 
 /// The last commit of the newest version that has landed. When another version has landed, the first change after it
 /// sets this to its last commit.
-const COMMIT: &str = "23f907b448bc81d57a9bcfa5aaf2e3f38da3cd95";
+const COMMIT: &str = "a2d2b0a432039047263bb100bed19dec127a6a24";
 
-const BROKER: &str = "mainstay-broker";
+/// Where the build profiles begin in `Cargo.toml`.
+const PROFILES: &str = "[profile";
 
-/// It only serves a few hundred messages per second, so it need not be fast, and compiles in less time.
-const PROFILE: [(&str, &str); 2] =
-    [("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"), ("CARGO_PROFILE_RELEASE_LTO", "off")];
-
-/// The path of the program. `None` if this clone has too little history to compile it.
+/// The programs. `None` if this clone has too little history to compile them. Call this after [`crate::images::build`],
+/// whose dependencies it uses.
 ///
 /// # Errors
-/// If it does not compile.
-pub(crate) fn broker() -> Result<Option<PathBuf>> {
-    let folder = mainstay_clusters::cache_folder()?.join(format!("{BROKER}-{COMMIT}"));
-    let program = folder.join(BROKER);
-    if program.is_file() {
-        return Ok(Some(program));
-    }
+/// If they do not compile.
+pub(crate) fn programs() -> Result<Option<Programs>> {
+    let folder = mainstay_clusters::cache_folder()?.join(format!("mainstay-{COMMIT}"));
+    let is_built = || IMAGE_PACKAGES.iter().all(|name| folder.join(name).is_file());
     let object = format!("{COMMIT}^{{commit}}");
-    if !succeeds(Command::new("git").current_dir(e2e::repository()).args(["cat-file", "-e", &object])) {
+    if !is_built()
+        && !succeeds(Command::new("git").current_dir(e2e::repository()).args(["cat-file", "-e", &object]))
+    {
         return Ok(None);
     }
     fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
@@ -40,16 +38,15 @@ pub(crate) fn broker() -> Result<Option<PathBuf>> {
     let lock_path = folder.join("lock");
     let lock = File::create(&lock_path).with_context(|| format!("create {}", lock_path.display()))?;
     lock.lock().with_context(|| format!("lock {}", lock_path.display()))?;
-    if !program.is_file() {
-        build(&folder.join("sources"), &program).context("build the broker of the previous version")?;
+    if !is_built() {
+        build(&folder.join("sources"), &folder).context("build the previous version")?;
     }
-    Ok(Some(program))
+    Ok(Some(Programs::in_folder(&folder, "previous")))
 }
 
-/// Builds the program in the folder `sources`, which an interrupted build may have left behind, and deletes the folder.
-fn build(sources: &Path, program: &Path) -> Result<()> {
-    let step =
-        Step::start("building the broker of the previous version", "some minutes, once for each version");
+/// Builds the programs in the folder `sources`, which an interrupted build may have left behind, and deletes the folder.
+fn build(sources: &Path, programs: &Path) -> Result<()> {
+    let step = Step::start("building the previous version", "some minutes, once for each version");
     fs::create_dir_all(sources).with_context(|| format!("create {}", sources.display()))?;
     let archive = sources.join("sources.tar");
     output(
@@ -60,15 +57,26 @@ fn build(sources: &Path, program: &Path) -> Result<()> {
             .arg(COMMIT),
     )?;
     output(Command::new("tar").current_dir(sources).arg("--extract").arg("--file").arg(&archive))?;
-    output(
-        cargo_in_background()
-            .current_dir(sources)
-            .args(["build", "--release", "--locked", "--package", BROKER, "--target-dir", "target"])
-            .envs(PROFILE),
-    )?;
-    let built = sources.join("target/release").join(BROKER);
-    fs::rename(&built, program).with_context(|| format!("move {}", built.display()))?;
+    use_our_profiles(sources)?;
+    compiled::share_dependencies(sources)?;
+    let mut cargo = Profile::Quick.build_command(cargo_in_background(), &IMAGE_PACKAGES);
+    output(cargo.current_dir(sources).args(["--target-dir", "target"]))?;
+    let [_, folder] = Profile::Quick.folders();
+    for name in IMAGE_PACKAGES {
+        let built = sources.join("target").join(&folder).join(name);
+        fs::rename(&built, programs.join(name)).with_context(|| format!("move {}", built.display()))?;
+    }
     fs::remove_dir_all(sources).with_context(|| format!("remove {}", sources.display()))?;
     step.done();
     Ok(())
+}
+
+/// Compiled dependencies can be shared only between equal build profiles.
+fn use_our_profiles(sources: &Path) -> Result<()> {
+    let manifest = sources.join("Cargo.toml");
+    let (theirs, ours) =
+        (fs::read_to_string(&manifest)?, fs::read_to_string(e2e::repository().join("Cargo.toml"))?);
+    let parts = theirs.split_once(PROFILES).zip(ours.split_once(PROFILES));
+    let ((workspace, _), (_, profiles)) = parts.context("Cargo.toml has no build profiles")?;
+    Ok(fs::write(manifest, [workspace, PROFILES, profiles].concat())?)
 }

@@ -9,8 +9,10 @@ use anyhow::{Result, bail};
 /// How often a running step prints a line.
 const HEARTBEAT: Duration = Duration::from_secs(30);
 
-/// How often a condition is checked. A check often runs kubectl, which needs 70 ms of processor time.
-const POLL: Duration = Duration::from_millis(250);
+/// Shortest and longest pause between two checks of a condition.
+const POLL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// A pause is so many times as long as the check before it. Checks often run kubectl, which would keep a processor busy.
+const PAUSE_PER_CHECK: u32 = 8;
 
 /// A running step. It prints a line at the start, every 30 s, and at the end with the time it took. If it is dropped
 /// without [`Step::done`], it prints nothing more.
@@ -76,11 +78,12 @@ pub fn wait_until(
 ) -> Result<Duration> {
     let started = Instant::now();
     loop {
+        let checked = Instant::now();
         let Some(missing) = condition()? else { return Ok(started.elapsed()) };
         if started.elapsed() >= deadline {
             bail!("timed out after {} waiting for {what}: {missing}", format_duration(deadline));
         }
-        thread::sleep(POLL);
+        thread::sleep((checked.elapsed() * PAUSE_PER_CHECK).clamp(POLL.0, POLL.1));
     }
 }
 

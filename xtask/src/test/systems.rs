@@ -42,7 +42,7 @@ pub(super) fn faults(tally: &mut Tally, full_length: bool) -> Result<()> {
     };
     // The scenarios mostly wait, so the previous version is compiled meanwhile.
     let previous = thread::scope(|scope| {
-        let previous = scope.spawn(previous_version::broker);
+        let previous = scope.spawn(previous_version::programs);
         tally.scenarios("faults on real brokers", Execution::Sequential, &mut command("faults")?)?;
         previous.join().map_err(|_| anyhow!("building the previous version panicked"))?
     })?;
@@ -51,7 +51,11 @@ pub(super) fn faults(tally: &mut Tally, full_length: bool) -> Result<()> {
         tally.skip(name, "this clone does not have its commit; get it with `git fetch --unshallow`");
         return Ok(());
     };
-    tally.scenarios(name, Execution::Sequential, command("upgrades")?.arg("--upgrade-from").arg(previous))
+    tally.scenarios(
+        name,
+        Execution::Sequential,
+        command("upgrades")?.arg("--upgrade-from").arg(previous.path("mainstay-broker")?),
+    )
 }
 
 /// A command for a program that starts brokers. Its files go to a folder of this name.
