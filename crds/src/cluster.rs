@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::schema::{absent_or, free_values, quantities};
 pub use crate::{
-    access::{Administrator, Auth, Tls},
+    access::{Administrator, Auth, Authentication, Internal, Tls},
     storage::{FOREVER, Retention, Storage, WhenDeleted},
 };
 
@@ -92,7 +92,7 @@ pub struct BrokerClusterSpec {
     /// When to pull the image.
     #[serde(default)]
     pub image_pull_policy: PullPolicy,
-    /// Number of broker groups, each with its own leader. Groups can be added, but not removed yet.
+    /// Number of broker groups, each with its own leader. Groups can be added, and those can be removed again.
     #[serde(default = "default_groups")]
     #[schemars(range(min = 1, max = 64))]
     pub groups: i32,
@@ -118,6 +118,9 @@ pub struct BrokerClusterSpec {
     /// Whether clients need credentials.
     #[serde(default)]
     pub auth: Auth,
+    /// How brokers, operator and command line prove who they are.
+    #[serde(default)]
+    pub internal: Internal,
     /// CPU and memory of each broker.
     #[serde(default)]
     pub resources: Resources,
@@ -170,7 +173,7 @@ impl Mode {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Replication {
-    /// Absent: None with one replica, Raft with more. Can be changed from and to None.
+    /// Absent: None with one replica, Raft with more. Can be changed while the cluster runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "absent_or::<Mode>")]
     pub mode: Option<Mode>,

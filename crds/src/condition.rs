@@ -24,10 +24,16 @@ pub mod reason {
     pub const ADMINISTRATOR_CREATED: &str = "AdministratorCreated";
     /// The members or the mode of a group are not those of the spec yet.
     pub const SCALING: &str = "Scaling";
-    /// A broker refuses the operator's token, so the operator does not know its state.
+    /// A broker refuses the operator's credentials, so the operator does not know its state.
     pub const UNAUTHENTICATED: &str = "Unauthenticated";
     /// A volume is smaller than the spec asks for. It is growing, or it cannot grow.
     pub const VOLUMES_TOO_SMALL: &str = "VolumesTooSmall";
+    /// A volume does not have the storage class of the spec yet.
+    pub const MOVING_VOLUMES: &str = "MovingVolumes";
+    /// Event: brokers got a new certificate for the internal port, and only its authority is trusted from now on.
+    pub const CERTIFICATE_REPLACED: &str = "CertificateReplaced";
+    /// Event: a broker does not load the files that come before a new certificate.
+    pub const CERTIFICATE_DELAYED: &str = "CertificateDelayed";
     pub const BROKERS_NOT_READY: &str = "BrokersNotReady";
     pub const NO_LEADER: &str = "NoLeader";
     pub const NO_WRITE_QUORUM: &str = "NoWriteQuorum";

@@ -88,6 +88,21 @@ pub struct GroupAddresses {
     pub address: String,
     /// Every broker that exists or is wanted.
     pub members: Vec<BrokerAddress>,
+    /// Absent unless the group leaves the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<Departure>")]
+    pub departure: Option<Departure>,
+}
+
+/// How far a broker group has come in leaving its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Departure {
+    /// It takes no new messages.
+    Draining,
+    /// Its messages are consumed, and routes do not name it any more.
+    Unrouted,
+    /// Its objects are being deleted. Only this cannot be taken back.
+    Deleting,
 }
 
 /// The address of one broker.
@@ -207,7 +222,7 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
     /// Bootstrapping, Follower, Candidate, Leader, Learner (not a voter yet, or not any more), Fenced, Unreachable,
-    /// or Unauthenticated (it refuses the operator's token).
+    /// or Unauthenticated (it refuses the operator's credentials).
     pub role: String,
     pub ready: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

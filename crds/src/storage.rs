@@ -25,8 +25,6 @@ pub enum WhenDeleted {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("isQuantity(self.size)").message("storage.size must be a quantity such as 20Gi"),
-    validation = Rule::new("has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)")
-        .message("storage.storageClassName cannot be changed"),
     validation = Rule::new("!has(self.retention.size) || !isQuantity(self.size) || quantity(self.retention.size).compareTo(quantity(self.size)) < 0")
         .message("storage.retention.size must be below storage.size")
 )]
@@ -36,7 +34,8 @@ pub struct Storage {
     #[serde(default = "default_storage_size")]
     #[schemars(regex(pattern = "^[0-9]+(\\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$"), length(max = 20))]
     pub size: String,
-    /// Absent: the default class of the Kubernetes cluster. Cannot be changed.
+    /// Brokers with a volume of another class get a new one, one after the other. Absent: new volumes have the default
+    /// class of the Kubernetes cluster, and existing ones stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "absent_or::<String>", length(max = 253))]
     pub storage_class_name: Option<String>,

@@ -146,8 +146,7 @@ fn immutable_fields_cannot_change_and_others_can() {
     }
     assert_eq!(change(raft.clone(), json!({"groups": 2, "storage": {"size": "20Gi"}})), None);
     let other_class = json!({"storage": {"size": "20Gi", "storageClassName": "fast"}});
-    let refusal = change(raft, other_class).expect("is refused");
-    assert!(refusal.contains("storageClassName cannot be changed"), "{refusal}");
+    assert_eq!(change(raft, other_class), None);
 }
 
 #[test]

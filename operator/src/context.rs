@@ -20,6 +20,9 @@ use crate::{group::decide::observed::Moment, leader_election::elector::ActiveLea
 /// client would wait longer and longer between repetitions while the API server is busy, at last for minutes.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Clients ask for their routes every 30 s, and brokers give up a send after as long.
+pub const ROUTE_LIFETIME: Duration = Duration::from_secs(40);
+
 /// Builds a client whose requests fail when they take longer than `timeout`. Watches may go on for any time.
 pub fn limit_requests<S, B>(builder: ClientBuilder<S>, timeout: Duration) -> Client
 where
@@ -58,6 +61,8 @@ pub struct Settings {
     pub identity: String,
     /// Port of the brokers' control service.
     pub control_port: u16,
+    /// How long a client may still use an old route, or wait for the answer to a send.
+    pub route_lifetime: Duration,
 }
 
 /// Monotonic time since the start of the process.

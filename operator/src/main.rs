@@ -133,6 +133,7 @@ async fn operate(run: Run) -> anyhow::Result<()> {
         broker_image: run.broker_image,
         domain: run.cluster_domain,
         identity: identity.clone(),
+        route_lifetime: mainstay_operator::context::ROUTE_LIFETIME,
         control_port: names::INTERNAL_PORT,
     };
     let context = Context {

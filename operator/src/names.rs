@@ -18,6 +18,15 @@ pub const CONFIG_ANNOTATION: &str = "mainstay.dev/config-hash";
 /// The number of broker groups that the cluster was created with, on `BrokerGroup`s and volume claims.
 pub const INITIAL_GROUPS_ANNOTATION: &str = "mainstay.dev/initial-groups";
 
+/// The storage class that the spec named when a claim template was written, on that template and its claims.
+pub const STORAGE_CLASS_ANNOTATION: &str = "mainstay.dev/storage-class";
+/// How far a group has come in leaving its cluster, on its `BrokerGroup`.
+pub const DEPARTURE_ANNOTATION: &str = "mainstay.dev/departure";
+/// The credentials that a pod mounts for the internal port. Absent for a token alone.
+pub const CREDENTIALS_LABEL: &str = "mainstay.dev/credentials";
+/// Revision of the certificate files that the operator has last written, on their Secret and on pods.
+pub const CERTIFICATE_ANNOTATION: &str = "mainstay.dev/certificate-revision";
+
 pub const CLIENT_PORT: u16 = 8081;
 pub const INTERNAL_PORT: u16 = 8082;
 pub const HTTP_PORT: u16 = 8080;
@@ -60,6 +69,21 @@ pub fn secret(cluster: &str) -> String {
     format!("{cluster}-internal")
 }
 
+/// Secret with the certificate files that brokers mount. Only the operator writes it.
+pub fn mounted_certificate(cluster: &str) -> String {
+    format!("{cluster}-internal-tls")
+}
+
+/// Secret with the certificate that brokers should have, if the operator issues it.
+pub fn issued_certificate(cluster: &str) -> String {
+    format!("{cluster}-internal-issued")
+}
+
+/// The DNS name in the certificate of the internal port.
+pub fn certificate_name(cluster: &str, namespace: &str) -> String {
+    format!("{}.{namespace}.svc", peers(cluster))
+}
+
 /// Secret with the administrator's credentials, if the operator generates it.
 pub fn administrator(cluster: &str) -> String {
     format!("{cluster}-admin")
@@ -100,4 +124,9 @@ pub fn group_labels(cluster: &str, group: u32) -> BTreeMap<String, String> {
 /// Label selector for the objects of a cluster.
 pub fn cluster_selector(cluster: &str) -> String {
     format!("{CLUSTER_LABEL}={cluster}")
+}
+
+/// Label selector for the objects of a group.
+pub fn group_selector(cluster: &str, group: u32) -> String {
+    format!("{},{GROUP_LABEL}={group}", cluster_selector(cluster))
 }

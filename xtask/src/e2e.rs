@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use mainstay_clusters::{Cluster, Options, Provider};
-use mainstay_e2e::{Outcome, Scenario, World};
+use mainstay_e2e::{Outcome, Precision, Scenario, World};
 
 use crate::images::{self, Programs};
 use crate::tally::Tally;
-use crate::{clients, cluster};
+use crate::{clients, cluster, previous_version};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -19,6 +19,9 @@ pub(crate) struct Arguments {
     /// How many times to run each
     #[arg(long, default_value_t = 1)]
     repeat: u32,
+    /// Run planned changes side by side with one client each, as `cargo xtask test` does
+    #[arg(long)]
+    rough: bool,
     /// List the scenarios and stop
     #[arg(long)]
     list: bool,
@@ -39,7 +42,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let scenarios = chosen(&arguments.names)?;
     let mut tally = Tally::default();
     let run_dir = &arguments.location.run_dir;
-    for outcome in on_cluster(run_dir, arguments.keep, &scenarios, arguments.repeat)? {
+    let precision = if arguments.rough { Precision::Rough } else { Precision::Exact };
+    for outcome in on_cluster(run_dir, arguments.keep, &scenarios, arguments.repeat, precision)? {
         tally.count(outcome.name, outcome.failure.as_deref());
         tally.add_time(outcome.name, outcome.took);
     }
@@ -64,13 +68,24 @@ pub(crate) fn on_cluster(
     keep: bool,
     scenarios: &[Scenario],
     repeat: u32,
+    precision: Precision,
 ) -> Result<Vec<Outcome>> {
-    let world = world(run_dir, keep, images::build)?;
-    let outcomes = mainstay_e2e::run(&world, scenarios, repeat);
+    let mut world = world(run_dir, keep, images::build)?;
+    world.precision = precision;
+    let outcomes =
+        load_previous_version(&world, scenarios).map(|()| mainstay_e2e::run(&world, scenarios, repeat));
     if !keep {
         world.cluster().down()?;
     }
-    Ok(outcomes)
+    outcomes
+}
+
+fn load_previous_version(world: &World, scenarios: &[Scenario]) -> Result<()> {
+    if !scenarios.iter().any(Scenario::needs_previous_version) {
+        return Ok(());
+    }
+    let missing = "this clone does not have the previous version; get it with `git fetch --unshallow`";
+    previous_version::programs()?.context(missing)?.load(world.cluster())
 }
 
 /// Prepares a cluster with our images, the installed chart and a client. The programs are built while the cluster

@@ -1,4 +1,5 @@
-//! Connects to a broker: addresses, the token of the internal port, a user's credentials, and gRPC errors as text.
+//! Connects to a broker: addresses, the certificate or token of the internal port, a user's credentials, and gRPC errors
+//! as text.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,8 +8,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use mainstay_proto::control::admin_client::AdminClient;
+use mainstay_proto::dialer::{Dialer, Fallback};
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_proto::signature;
+use mainstay_proto::tls::{CertificateFiles, CurrentCertificate, PeerCertificate};
 use prost_types::Timestamp;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
@@ -27,7 +30,10 @@ pub(crate) struct Target {
     /// Internal address of a broker, for everything but messages. By default, the port after that of --endpoint.
     #[arg(long, global = true, env = "MAINSTAY_ADMIN_ENDPOINT")]
     admin_endpoint: Option<String>,
-    /// File with the token of the internal port. `mainstay-broker dev` needs none.
+    /// Folder with tls.crt, tls.key and ca.crt for the internal port. `mainstay-broker dev` needs none.
+    #[arg(long, global = true, env = "MAINSTAY_TLS_DIR")]
+    tls_dir: Option<PathBuf>,
+    /// File with the token of the internal port, for clusters without mutual TLS.
     #[arg(long, global = true, env = "MAINSTAY_SECRET_FILE")]
     secret_file: Option<PathBuf>,
     /// Access key of the user who sends and receives messages, if access control is on.
@@ -89,8 +95,15 @@ impl Target {
             headers.push(("authorization", value.parse().context("--secret-file is not printable text")?));
         }
         let (name, address) = self.admin_address()?;
-        let channel = connect(name, &address).await?;
+        let channel = connect(name, &address, self.certificate()?).await?;
         Ok(AdminClient::with_interceptor(channel, Headers { fixed: headers, credentials: None }))
+    }
+
+    fn certificate(&self) -> anyhow::Result<CurrentCertificate> {
+        let Some(folder) = &self.tls_dir else { return Ok(CurrentCertificate::default()) };
+        let certificate =
+            CertificateFiles::read(folder).and_then(|files| PeerCertificate::new(files, SystemTime::now()));
+        Ok(CurrentCertificate::new(certificate.context("--tls-dir")?))
     }
 
     /// The address, and how error messages call it.
@@ -122,7 +135,7 @@ impl Target {
             ("x-mq-language", MetadataValue::from_static("RUST")),
             ("x-mq-client-version", MetadataValue::from_static(env!("CARGO_PKG_VERSION"))),
         ];
-        let channel = connect("--endpoint", &self.endpoint).await?;
+        let channel = connect("--endpoint", &self.endpoint, CurrentCertificate::default()).await?;
         Ok(MessagingServiceClient::with_interceptor(
             channel,
             Headers { fixed: headers, credentials: self.credentials()? },
@@ -131,12 +144,10 @@ impl Target {
     }
 }
 
-async fn connect(name: &str, address: &str) -> anyhow::Result<Channel> {
+async fn connect(name: &str, address: &str, certificate: CurrentCertificate) -> anyhow::Result<Channel> {
     Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| anyhow!("{name} '{address}' is not host:port: {error}"))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .connect()
+        .connect_with_connector(Dialer { certificate, fallback: Fallback::None, timeout: CONNECT_TIMEOUT })
         .await
         .with_context(|| format!("cannot connect to {name} {address}"))
 }

@@ -4,7 +4,8 @@
 //! - [`replication`]: between the replicas of one group.
 //! - [`control`]: from the operator and the command line.
 //! - [`signature`]: how clients sign their calls.
-//! - [`token`]: how calls to the internal port are authenticated.
+//! - [`tls`], [`token`]: how callers of the internal port prove who they are.
+//! - [`dialer`]: how they connect to it.
 
 #[allow(missing_debug_implementations, clippy::all, unreachable_pub)]
 mod generated {
@@ -29,7 +30,9 @@ mod generated {
     }
 }
 
+pub mod dialer;
 pub mod signature;
+pub mod tls;
 pub mod token;
 
 use std::fmt;
@@ -55,9 +58,17 @@ impl control::SetAddressesRequest {
             group.members.iter().map(|broker| (broker.member.clone(), broker.address.clone())).collect()
         };
         let groups: Vec<_> = self.groups.iter().map(|group| (&group.address, members(group))).collect();
-        let hash = digest::digest(&digest::SHA256, format!("{groups:?}").as_bytes());
-        hash.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+        let mut text = format!("{groups:?}");
+        for (id, group) in self.groups.iter().enumerate().filter(|(_, group)| group.departure != 0) {
+            text += &format!(" {id}:{}", group.departure);
+        }
+        short_hash(text.as_bytes())
     }
+}
+
+fn short_hash(bytes: &[u8]) -> String {
+    let hash = digest::digest(&digest::SHA256, bytes);
+    hash.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -84,6 +95,7 @@ mod tests {
             let group = |members: &&[(&str, &str)]| GroupAddresses {
                 address: "brokers:8081".to_owned(),
                 members: members.iter().map(broker).collect(),
+                ..GroupAddresses::default()
             };
             SetAddressesRequest { groups: groups.iter().map(group).collect() }.revision()
         };

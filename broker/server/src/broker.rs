@@ -19,12 +19,12 @@ use crate::config::Config;
 use crate::control::ControlService;
 use crate::host::{self, Clock, GroupHandle, RunningReplica, StartError};
 use crate::http::{self, Health};
-use crate::internal::{self, Authenticate};
+use crate::internal;
 use crate::listen::{ClientPort, ListenError, TlsSource};
 use crate::memory::Budget;
 use crate::metrics::{BrokerMetrics, GroupMetrics};
 use crate::peers::replication::{Connector, Identity, ReplicationService};
-use crate::peers::{Bearer, Cluster};
+use crate::peers::{Cluster, Credentials};
 use crate::rocketmq::ClientApi;
 
 /// How long a stopping leader waits until another replica leads.
@@ -168,7 +168,7 @@ impl Broker {
         let own = identity(&config, &replica);
         let connector = Connector {
             own,
-            bearer: Bearer::new(config.secret.as_ref()),
+            credentials: Credentials::of(&config),
             join_status: replica.read_handle.join_status.clone(),
             directory: Arc::clone(&replica.directory),
             outbox: replica.outbox.clone(),
@@ -176,12 +176,12 @@ impl Broker {
             stop: stop_rest.clone(),
         };
         let stopping = Arc::clone(&health.stopping);
-        let authenticate = Authenticate::new(config.secret.clone());
+
         let mut tasks = vec![
             replica.task,
             tokio::spawn(log_failure(
                 "internal port",
-                internal::serve(ports.internal, internal, authenticate, stop_rest.clone()),
+                internal::serve(ports.internal, internal, Credentials::of(&config), stop_rest.clone()),
             )),
             tokio::spawn(log_failure("http port", http::serve(ports.http, health, stop_rest.clone()))),
             tokio::spawn(connector.run(replica.addresses.watch())),
@@ -191,6 +191,9 @@ impl Broker {
         tasks.push(tokio::spawn(until_stopped(admin.delete_unused_groups(), stop_rest.clone())));
         if let Some(tokens) = config.secret.clone() {
             tasks.push(tokio::spawn(tokens.reload_on_change(stop_rest.clone())));
+        }
+        if let Some(certificate) = config.certificate.clone() {
+            tasks.push(tokio::spawn(certificate.reload_on_change(stop_rest.clone())));
         }
         let routes = Routes::new(api.for_clients());
         let serving = ports.client.serve(routes, budget, stop_clients.clone());
@@ -300,6 +303,7 @@ fn internal_routes(
         replica.handle.clone(),
         Arc::clone(&replica.directory),
         Arc::clone(&replica.addresses),
+        admin.clone(),
     );
     let own = identity(config, replica);
     let (join_status, inputs) = (replica.read_handle.join_status.clone(), replica.inputs.clone());

@@ -1,5 +1,5 @@
 //! The gRPC service for the operator: status of this node, and orders to it. No call waits for another node, except
-//! `StepDown`, which waits for the new leader.
+//! `StepDown`, which waits for the new leader, and `CheckDrained`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,15 @@ use mainstay_consensus::{MemberKind, Moment, View};
 use mainstay_proto::control::control_server::{Control, ControlServer};
 use mainstay_proto::control::{
     self as proto, AbandonChangeRequest, AdoptMembershipRequest, CampaignRequest, ChangeMembershipRequest,
-    GrantLeaseRequest, GrantLeaseResponse, MemberStatus, OrderResponse, PromoteRequest, QuarantineStatus,
-    SetAddressesRequest, StatusRequest, StatusResponse, StepDownRequest, StepDownResponse,
+    CheckDrainedRequest, CheckDrainedResponse, GrantLeaseRequest, GrantLeaseResponse, MemberStatus,
+    OrderResponse, PromoteRequest, QuarantineStatus, SetAddressesRequest, StatusRequest, StatusResponse,
+    StepDownRequest, StepDownResponse,
 };
 use mainstay_record::{Epoch, NodeId};
 use mainstay_storage::{LogMetrics, Space};
 use tonic::{Request, Response, Status};
 
+use crate::admin::AdminService;
 use crate::config::Config;
 use crate::host::{self, GroupHandle, GroupView, OrderError, Role};
 use crate::membership::{self, ChangeError};
@@ -33,6 +35,7 @@ pub(crate) struct ControlService {
     group: GroupHandle,
     directory: Arc<Directory>,
     addresses: Arc<AddressBook>,
+    admin: AdminService,
 }
 
 impl ControlService {
@@ -41,8 +44,9 @@ impl ControlService {
         group: GroupHandle,
         directory: Arc<Directory>,
         addresses: Arc<AddressBook>,
+        admin: AdminService,
     ) -> Self {
-        Self { config, group, directory, addresses }
+        Self { config, group, directory, addresses, admin }
     }
 
     pub(crate) fn server(self) -> ControlServer<Self> {
@@ -52,6 +56,7 @@ impl ControlService {
     async fn status_response(&self) -> Result<StatusResponse, Status> {
         let status = self.group.status().await.ok_or_else(|| Status::unavailable("shutting down"))?;
         let view = self.group.view();
+        let certificate = self.config.current_certificate().get();
         let mut response = StatusResponse {
             cluster: self.config.cluster.clone(),
             group: self.config.group.0,
@@ -68,6 +73,7 @@ impl ControlService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: status.at.0.as_millis() as u64,
             addresses_revision: self.addresses.revision(),
+            certificate_revision: Some(certificate.map(|own| own.files().revision()).unwrap_or_default()),
             ..StatusResponse::default()
         };
         response.problem = view.problem;
@@ -82,7 +88,7 @@ impl ControlService {
         }
         let refusing = self.directory.refusing();
         if response.problem.is_empty() && !refusing.is_empty() {
-            response.problem = format!("its token is refused by {}", refusing.join(", "));
+            response.problem = format!("its credentials are refused by {}", refusing.join(", "));
         }
         Ok(response)
     }
@@ -224,6 +230,13 @@ impl Control for ControlService {
         let set = tokio::task::block_in_place(|| self.addresses.set(request.into_inner()));
         let set = set.map_err(|error| error.to_string());
         Ok(Response::new(membership::order_response(&self.group, set).await))
+    }
+
+    async fn check_drained(
+        &self,
+        _: Request<CheckDrainedRequest>,
+    ) -> Result<Response<CheckDrainedResponse>, Status> {
+        Ok(Response::new(CheckDrainedResponse { backlog: self.admin.backlog().await? }))
     }
 
     async fn step_down(

@@ -1,18 +1,21 @@
-//! The internal port (8082): replication, control, administration and forwarded client calls, for callers with a token.
+//! The internal port (8082): replication, control, administration and forwarded client calls, for callers with a
+//! certificate or a token.
 
+use std::io;
 use std::time::Duration;
 
+use futures::StreamExt;
 use mainstay_proto::token;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::interceptor::InterceptorLayer;
 use tonic::service::{Interceptor, Routes};
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
+
 use tonic::{Request, Status};
 
-use crate::config::Tokens;
-use crate::listen::MAX_RESET_STREAMS;
+use crate::listen::{MAX_RESET_STREAMS, PeerInfo, accept};
+use crate::peers::Credentials;
 use crate::spans;
 
 const STREAM_WINDOW: u32 = 8 << 20;
@@ -22,21 +25,30 @@ const MAX_FRAME: u32 = 1 << 20;
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Another broker forwards all calls of its clients over one connection. Their long polls must not block other calls.
 const MAX_STREAMS: u32 = 1 << 20;
+/// Time for a caller to read a refusal before its connection is closed.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
-/// Accepts calls with a token that this broker knows. Without tokens it accepts all calls; the configuration allows
-/// that on loopback addresses only.
+/// Accepts calls over mutual TLS, and calls with a token that this broker knows. A broker without credentials accepts all
+/// calls; the configuration allows that on loopback addresses only.
 #[derive(Debug, Clone)]
-pub(crate) struct Authenticate(Option<Tokens>);
-
-impl Authenticate {
-    pub(crate) fn new(tokens: Option<Tokens>) -> Self {
-        Self(tokens)
-    }
-}
+struct Authenticate(Credentials);
 
 impl Interceptor for Authenticate {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let Some(tokens) = &self.0 else { return Ok(request) };
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        // The services must not see the connection, or they would close it because of one slow consumer.
+        let peer = request.extensions_mut().remove::<PeerInfo>();
+        if peer.as_ref().is_some_and(|peer| peer.tls) {
+            return Ok(request);
+        }
+        let Some(tokens) = &self.0.tokens else {
+            return match self.0.certificate.get() {
+                Some(_) => {
+                    peer.iter().for_each(close_soon);
+                    Err(Status::unauthenticated("the internal port needs a certificate"))
+                }
+                None => Ok(request),
+            };
+        };
         let caller = token::attached(request.metadata());
         if tokens.accept(&caller) {
             Ok(request)
@@ -48,13 +60,27 @@ impl Interceptor for Authenticate {
     }
 }
 
+/// A caller that has fallen back to plaintext tries TLS again only on its next connection.
+fn close_soon(peer: &PeerInfo) {
+    let connection = peer.connection();
+    tokio::spawn(async move {
+        tokio::time::sleep(REFUSAL_TIME).await;
+        connection.close();
+    });
+}
+
 /// Serves until `stop`.
 pub(crate) async fn serve(
     listener: TcpListener,
     routes: Routes,
-    authenticate: Authenticate,
+    credentials: Credentials,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
+    let certificate = credentials.certificate.clone();
+    let tls = move |stream| async move {
+        certificate.get().ok_or_else(|| io::Error::other("internal.tls_dir is not set"))?.accept(stream).await
+    };
+    let incoming = accept(listener, tls, stop.clone()).map(io::Result::Ok);
     Server::builder()
         .trace_fn(spans::of_call)
         .initial_stream_window_size(STREAM_WINDOW)
@@ -64,33 +90,16 @@ pub(crate) async fn serve(
         .http2_max_pending_accept_reset_streams(Some(MAX_RESET_STREAMS))
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
-        .layer(InterceptorLayer::new(authenticate))
+        .layer(InterceptorLayer::new(Authenticate(credentials)))
         .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming(listener), stop.cancelled_owned())
+        .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await
-}
-
-/// Disables Nagle's algorithm. With it, the end of an answer may wait 40 ms until the client has acknowledged its
-/// beginning.
-fn incoming(listener: TcpListener) -> TcpIncoming {
-    TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpStream;
-    use tokio_stream::StreamExt as _;
-
     use super::*;
-
-    #[tokio::test]
-    async fn connections_have_nodelay() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let mut incoming = incoming(listener);
-        let (_connected, accepted) = tokio::join!(TcpStream::connect(address), incoming.next());
-        assert!(accepted.unwrap().unwrap().nodelay().unwrap());
-    }
+    use crate::config::Tokens;
 
     fn code(token: Option<&str>, header: Option<&str>) -> Option<tonic::Code> {
         let mut request = Request::new(());
@@ -102,7 +111,10 @@ mod tests {
             std::fs::write(file.path(), token).unwrap();
             Tokens::load(file.path()).unwrap()
         });
-        Authenticate::new(tokens).call(request).err().map(|status| status.code())
+        Authenticate(Credentials { tokens, ..Credentials::default() })
+            .call(request)
+            .err()
+            .map(|status| status.code())
     }
 
     #[test]

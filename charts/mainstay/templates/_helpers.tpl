@@ -33,6 +33,7 @@ default
 {{- /* The operator's rights in the namespaces that it manages. */ -}}
 {{- define "mainstay.rules" -}}
 # The operator watches everything that it creates, except Secrets, and restores what somebody deletes or changes.
+# It deletes the objects of broker groups that are removed.
 - apiGroups: [mainstay.dev]
   resources: [brokerclusters]
   verbs: [get, list, watch]
@@ -41,13 +42,13 @@ default
   verbs: [update]
 - apiGroups: [mainstay.dev]
   resources: [brokergroups]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [mainstay.dev]
   resources: [brokergroups/status]
   verbs: [update]
 - apiGroups: [""]
   resources: [services]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 # The addresses of brokers for clients are endpoints that the operator writes. OpenShift allows addresses of its own
 # networks there only with a right to `endpoints/restricted`, which no other distribution knows.
 - apiGroups: [""]
@@ -62,10 +63,10 @@ default
   verbs: [get, list, watch, create, patch, delete]
 # The operator creates Secrets for the internal port and the administrator of each cluster. It reads the Secrets that a
 # cluster names, to refuse invalid ones. Users choose these names, so the rights cannot be limited by name, only by
-# namespace (watchNamespaces). The operator can neither list, change nor delete Secrets.
+# namespace (watchNamespaces). It updates its own certificates, and can neither list nor delete Secrets.
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create]
+  verbs: [get, create, update]
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, delete]
@@ -73,18 +74,19 @@ default
 - apiGroups: [""]
   resources: [pods/eviction]
   verbs: [create]
+# Claims grow. They are deleted when their broker moves to another storage class, or when its group is removed.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  verbs: [list, patch]
+  verbs: [list, patch, delete]
 - apiGroups: [apps]
   resources: [statefulsets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [apps]
   resources: [controllerrevisions]
   verbs: [list]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 # Some reasons why a pod does not run are only in events.
 - apiGroups: [events.k8s.io]
   resources: [events]

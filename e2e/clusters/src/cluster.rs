@@ -77,7 +77,7 @@ impl Default for Options {
         Self {
             nodes: 3,
             run_dir: Self::default_run_dir(),
-            volumes_per_node: 8,
+            volumes_per_node: 12,
             volume_size: "20Gi".to_owned(),
         }
     }

@@ -21,6 +21,6 @@ pub use cluster::{Cluster, Options, Provider, attach, down, up};
 pub use command::{output, succeeds};
 pub use folder::work_folder;
 pub use image::{Image, NON_ROOT_ID};
-pub use local::require_root;
+pub use local::{SECOND_STORAGE_CLASS, SMALL_STORAGE_CLASS, require_root};
 pub use progress::{Step, wait_until};
 pub use tools::{cache_folder, ensure_fault_packages, ensure_fuzz_packages, helm};

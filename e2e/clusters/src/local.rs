@@ -32,6 +32,7 @@ use crate::progress::{self, Step};
 use crate::tools::{self, LocalTools};
 use control_plane::ControlPlane;
 use layout::{CONTROL_ADDRESS, Layout, Node};
+pub use volumes::{SECOND_STORAGE_CLASS, SMALL_STORAGE_CLASS};
 
 const NODES_DEADLINE: Duration = Duration::from_secs(120);
 

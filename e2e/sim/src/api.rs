@@ -48,12 +48,7 @@ impl Api {
             cluster: "orders".to_owned(),
             group: 0,
             replicas: plan.members() as i32,
-            mode: match plan.kind {
-                Kind::Single => Mode::None,
-                Kind::Async => Mode::Async,
-                Kind::Sync => Mode::Sync,
-                Kind::Raft => Mode::Raft,
-            },
+            mode: spec_mode(plan.kind),
             min_in_sync: (plan.kind == Kind::Sync).then(|| plan.membership.write_quorum() as i32),
             addresses: None,
             failover_delay: format!("{}ms", plan.failover_delay.as_millis()),
@@ -134,7 +129,12 @@ impl Api {
             // The pods themselves know whether they are outdated.
             host::ApiRequest::ReadRevision => {
                 let (generation, name) = (Some(1), "newest".to_owned());
-                Ok(Answer::Revision(Some(Revision { generation, name, equal: Vec::new() })))
+                Ok(Answer::Revision(Some(Revision {
+                    generation,
+                    name,
+                    equal: Vec::new(),
+                    outdated_claims: Vec::new(),
+                })))
             }
             host::ApiRequest::ReadFailure(_) => Ok(Answer::Failure(None)),
             // There are no PodDisruptionBudgets.
@@ -148,6 +148,8 @@ impl Api {
                 pod.role_label = role.map(str::to_owned).or(pod.role_label.take());
                 Ok(Answer::Done)
             }
+            // All volumes have the same storage class.
+            host::ApiRequest::DeleteClaim { .. } => Err(CallError::NotFound),
             host::ApiRequest::WriteEvent { .. } => Ok(Answer::Done),
         }
     }
@@ -162,4 +164,13 @@ impl Api {
 /// The number of the member with this pod.
 pub(crate) fn member_of(pod: &str) -> Option<usize> {
     pod.rsplit('-').next()?.parse().ok()
+}
+
+pub(crate) fn spec_mode(kind: Kind) -> Mode {
+    match kind {
+        Kind::Single => Mode::None,
+        Kind::Async => Mode::Async,
+        Kind::Sync => Mode::Sync,
+        Kind::Raft => Mode::Raft,
+    }
 }

@@ -28,6 +28,8 @@ pub(crate) struct Machine {
     pub(crate) power_cut_pending: bool,
     /// The disk is full until then.
     pub(crate) full_until: Time,
+    /// The broker refuses the operators' credentials until then.
+    pub(crate) refuses_until: Time,
     /// The disk was corrupted, so the broker may refuse it for good.
     pub(crate) damaged: bool,
     /// The volume was replaced with an empty one, and the new replica is not a voter that has caught up yet.
@@ -57,6 +59,7 @@ impl Machine {
             stuck_until: 0,
             power_cut_pending: false,
             full_until: 0,
+            refuses_until: 0,
             damaged: false,
             is_joining: false,
             may_lack_entries: false,

@@ -4,6 +4,7 @@
 //! which is a `BrokerCluster` in a namespace, and [`Traffic`] from official clients. A scenario passes only if the
 //! history checker finds no violation and the expected failure was really observed.
 
+mod changes;
 mod deployment;
 mod log;
 mod runner;
@@ -16,4 +17,4 @@ pub use deployment::{Credentials, Deployment, Leader};
 pub use runner::{Outcome, run};
 pub use scenarios::{Scenario, all, short};
 pub use traffic::{Failover, Traffic, TrafficOptions};
-pub use world::World;
+pub use world::{Precision, World};

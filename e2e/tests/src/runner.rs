@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::scenarios::{Scenario, Scope};
-use crate::world::World;
+use crate::world::{Precision, World};
 
 /// How many scenarios run at the same time. Each has three brokers and two clients on this machine.
 const MAX_PARALLEL: usize = 3;
@@ -29,7 +29,11 @@ pub struct Outcome {
 /// run one by one.
 pub fn run(world: &World, scenarios: &[Scenario], repeat: u32) -> Vec<Outcome> {
     let (parallel, sequential): (Vec<&Scenario>, Vec<&Scenario>) =
-        scenarios.iter().partition(|scenario| scenario.scope == Scope::Namespace);
+        scenarios.iter().partition(|scenario| match scenario.scope {
+            Scope::Namespace => true,
+            Scope::Measured => world.precision == Precision::Rough,
+            Scope::Cluster => false,
+        });
     let mut outcomes = Vec::new();
     for _ in 0..repeat {
         outcomes.extend(run_all(world, MAX_PARALLEL, &parallel));
@@ -112,8 +116,10 @@ fn clean_up(world: &World, scenario: &Scenario) {
     if scenario.scope == Scope::Cluster {
         for node in cluster.nodes() {
             let _ = cluster.reconnect(node);
+            let _ = cluster.kubectl(&["uncordon", node]);
         }
         let _ = world.scale_operator(2);
+        let _ = world.set_version("dev");
     }
     let namespace = scenario.namespace();
     let _ = cluster.kubectl(&["delete", "namespace", &namespace, "--ignore-not-found", "--timeout=120s"]);

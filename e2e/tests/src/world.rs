@@ -12,6 +12,15 @@ use mainstay_clusters::{Cluster, Step};
 /// The namespace of the operator.
 pub(crate) const SYSTEM: &str = "mainstay-system";
 
+/// How closely scenarios look at the pauses of clients during planned changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Precision {
+    /// Such scenarios run alone, with clients of all languages.
+    Exact,
+    /// They run beside other tests, with one client, and only notice a client that is cut off.
+    Rough,
+}
+
 /// The cluster under test, with the operator.
 #[derive(Debug)]
 pub struct World {
@@ -20,6 +29,7 @@ pub struct World {
     cli: PathBuf,
     clients: PathBuf,
     results: PathBuf,
+    pub precision: Precision,
 }
 
 impl World {
@@ -42,6 +52,7 @@ impl World {
             cli: staged(cli, &results)?,
             clients: staged(&repository.join("e2e/clients"), &results)?,
             results,
+            precision: Precision::Exact,
         };
         let step = Step::start("installing charts/mainstay with helm", "");
         let chart = repository.join("charts/mainstay");
@@ -106,6 +117,24 @@ impl World {
             Ok((!left.is_empty()).then_some(left))
         })?;
         self.cluster.recycle_volumes()
+    }
+
+    /// Replaces the operator by the one whose image has this tag. New clusters get brokers with the same tag.
+    pub(crate) fn set_version(&self, tag: &str) -> Result<()> {
+        let chart = self.repository.join("charts/mainstay");
+        let tags = format!("--set=image.tag={tag},broker.image.tag={tag}");
+        let chart = chart.to_string_lossy();
+        self.cluster.helm(&[
+            "upgrade",
+            "mainstay",
+            &chart,
+            "--namespace",
+            SYSTEM,
+            "--reuse-values",
+            "--wait",
+            &tags,
+        ])?;
+        self.scale_operator(2)
     }
 
     /// Sets the number of operator pods and waits until so many are running.

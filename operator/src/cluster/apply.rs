@@ -23,6 +23,7 @@ use super::{
         revisions::Unobserved,
         workload::{self, Existing},
     },
+    storage_class,
 };
 use crate::names;
 
@@ -33,6 +34,8 @@ pub enum ApplyError {
     Taken { kind: &'static str, name: String, owner: String },
     #[error("{kind} {name} is not adopted, because the cluster is being deleted")]
     Deleted { kind: &'static str, name: String },
+    #[error("StatefulSet {0} is replaced because of its storage class, but the old one still exists")]
+    NotReplaced(String),
     #[error("{kind} {name}: {}", brief(.error))]
     Kube { kind: &'static str, name: String, error: Box<kube::Error> },
     #[error("{0}")]
@@ -55,11 +58,12 @@ pub(super) fn brief(error: &kube::Error) -> String {
 const MAX_CONFLICTS: u32 = 5;
 
 /// The result of an application for one broker group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct AppliedGroup {
     /// Generation of its StatefulSet.
     pub generation: Option<i64>,
     pub members: Members,
+    pub stateful_set: Existing,
 }
 
 /// The results, by the number of the group.
@@ -82,7 +86,7 @@ pub async fn apply(
     for group in 0..plan.groups {
         client_services::apply(client, plan, group).await?;
         let mut conflicts = 0;
-        let generation = loop {
+        let set = loop {
             match apply_stateful_set(client, plan, group, domain, default_image).await {
                 Err(ApplyError::Kube { error, .. }) if is_conflict(&error) && conflicts < MAX_CONFLICTS => {
                     conflicts += 1;
@@ -90,7 +94,14 @@ pub async fn apply(
                 result => break result?,
             }
         };
-        applied.insert(group, AppliedGroup { generation, members: *plan.members_of(group) });
+        applied.insert(
+            group,
+            AppliedGroup {
+                generation: set.metadata.generation,
+                stateful_set: Existing::of(&set),
+                members: plan.members_of(group),
+            },
+        );
     }
     Ok(applied)
 }
@@ -99,18 +110,24 @@ fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.is_conflict())
 }
 
-/// Applies the configuration and the StatefulSet of a group. Returns the generation of the StatefulSet.
+/// Applies the configuration and the StatefulSet of a group. Returns the StatefulSet.
 async fn apply_stateful_set(
     client: &Client,
     plan: &Plan,
     group: u32,
     domain: &str,
     default_image: &str,
-) -> Result<Option<i64>, ApplyError> {
+) -> Result<DynamicObject, ApplyError> {
     let name = names::group(&plan.identity.name, group);
     let found = api(client, plan, Kind::StatefulSet).get_opt(&name).await;
-    let found = found.map_err(|error| failed(Kind::StatefulSet, &name, error))?;
-    let existing = found.as_ref().map(Existing::of).unwrap_or_default();
+    let mut found = found.map_err(|error| failed(Kind::StatefulSet, &name, error))?;
+    let mut existing = found.as_ref().map(Existing::of).unwrap_or_default();
+    if let Some(set) = found.as_ref().filter(|_| existing.has_other_class(plan)) {
+        check_owner(&plan.identity, "StatefulSet", &name, &set.metadata)?;
+        if storage_class::delete_stateful_set(client, plan, group, set).await? {
+            (found, existing.volume_claim_templates) = (None, None);
+        }
+    }
     let mut pods = plan.members_of(group).pods;
     if let Some(before) = existing.replicas.filter(|before| *before > pods) {
         pods = pods.max(possible_members(client, plan, &name).await?.unwrap_or(before));
@@ -122,7 +139,7 @@ async fn apply_stateful_set(
         // A conflict if the StatefulSet has changed since it was read, for example because another operator grows it.
         object.body["metadata"]["resourceVersion"] = json!(set.resource_version());
     }
-    Ok(apply_object(client, plan, &object).await?.metadata.generation)
+    apply_object(client, plan, &object).await
 }
 
 /// How many pods may have a member, read again from the `BrokerGroup`. `None` if it does not say so yet.
@@ -137,11 +154,11 @@ pub(crate) fn resource(kind: Kind) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, name), plural)
 }
 
-fn api(client: &Client, plan: &Plan, kind: Kind) -> Api<DynamicObject> {
+pub(super) fn api(client: &Client, plan: &Plan, kind: Kind) -> Api<DynamicObject> {
     Api::namespaced_with(client.clone(), &plan.identity.namespace, &resource(kind))
 }
 
-fn failed(kind: Kind, name: &str, error: kube::Error) -> ApplyError {
+pub(super) fn failed(kind: Kind, name: &str, error: kube::Error) -> ApplyError {
     ApplyError::Kube { kind: kind.api().2, name: name.to_owned(), error: Box::new(error) }
 }
 
@@ -157,7 +174,7 @@ pub(super) async fn apply_object(
     // Endpoints belong to the Service of the same name, which has been checked.
     if let Some(found) = found.as_ref().filter(|_| object.kind != Kind::Endpoints) {
         let kind = object.kind.api().2;
-        check_owner(plan, kind, &object.name, &found.metadata)?;
+        check_owner(&plan.identity, kind, &object.name, &found.metadata)?;
         if !owns(&plan.identity, &found.metadata) && !exists(client, &plan.identity).await.map_err(failed)? {
             return Err(ApplyError::Deleted { kind, name: object.name.clone() });
         }
@@ -205,12 +222,12 @@ pub(super) fn belongs_to(identity: &Identity, metadata: &ObjectMeta) -> bool {
 /// # Errors
 /// When the object does not belong to the cluster.
 pub(super) fn check_owner(
-    plan: &Plan,
+    identity: &Identity,
     kind: &'static str,
     name: &str,
     metadata: &ObjectMeta,
 ) -> Result<(), ApplyError> {
-    if belongs_to(&plan.identity, metadata) {
+    if belongs_to(identity, metadata) {
         return Ok(());
     }
     let owners = metadata.owner_references.as_deref().unwrap_or_default();

@@ -1,11 +1,16 @@
 //! Reconciles `BrokerCluster`s: from a spec to Kubernetes objects, and from what was observed to a status.
 
 pub mod apply;
+mod certificate;
 mod client_services;
 pub mod config_cleanup;
+mod credentials;
+mod departure;
+mod group_tasks;
 pub mod object_watch;
 pub mod reconciler;
 pub mod resources;
 pub mod secrets;
 pub mod status;
-mod volumes;
+pub(crate) mod storage_class;
+pub(crate) mod volumes;

@@ -1,9 +1,9 @@
 //! Reconciles one `BrokerCluster`: checks the spec, applies its objects, runs a reconciler for each broker group, and
 //! writes the status. A spec that is refused changes nothing, and the existing groups are reconciled as before.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::{api::core::v1::Pod, jiff::Timestamp};
 use kube::{
     Api, CustomResourceExt, ResourceExt,
     api::{ListParams, PostParams},
@@ -12,25 +12,29 @@ use kube::{
 use mainstay_crds::{BrokerCluster, BrokerClusterStatus, BrokerGroup, condition::reason};
 use serde_json::Value;
 use tokio::{
-    sync::{Notify, watch},
+    sync::watch,
     time::{Instant, MissedTickBehavior},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{
     apply::{self, AppliedGroups, ApplyError},
+    certificate::RotationEvent,
     config_cleanup,
+    credentials::ClusterCredentials,
+    departure::Removal,
+    group_tasks::GroupTasks,
     object_watch::{ObjectWatch, cluster_key},
-    resources::{FieldError, Identity, Plan, groups::ExistingGroups, members::Members, read_spec},
+    resources::{FieldError, Identity, Plan, groups::ExistingGroups, read_spec},
     secrets,
     status::{self, ObservedGroup, Refusal},
-    volumes,
+    storage_class, volumes,
 };
 use crate::{
     context::Context,
     events,
-    group::{pods::PodCache, reconciler::Observation, task as group_task, tokens::Tokens},
+    group::{brokers::Brokers, pods::PodCache},
     names,
 };
 
@@ -40,8 +44,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 /// Time until the next attempt after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// How often the token of the brokers is read. Its Secret is not watched, because the operator may not list Secrets.
-const TOKEN_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the credentials of the internal port are read. The operator may not watch Secrets.
+const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long after the start the old status stays while a group has not been observed yet.
 const FIRST_OBSERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two updates of the status.
@@ -60,36 +64,25 @@ pub async fn run(
         () = reconciler.run() => {}
         () = stop.cancelled() => {}
     }
-    reconciler.tasks.close();
-    reconciler.tasks.wait().await;
-}
-
-/// The running reconciler of one group.
-struct GroupTask {
-    group: BrokerGroup,
-    spec_changed: Arc<Notify>,
-    observation: watch::Receiver<Option<Observation>>,
-    stop: CancellationToken,
+    reconciler.groups.join().await;
 }
 
 /// The result of the last successful application of a spec.
 struct Applied {
     administrator_secret: Option<String>,
     groups: AppliedGroups,
-    /// Why some broker groups of the spec are not in use yet.
-    missing_groups: Option<Refusal>,
+    /// A change of several steps that is not complete yet.
+    pending: Option<Refusal>,
 }
 
 struct ClusterReconciler<'a> {
     context: &'a Context,
     object: watch::Receiver<DynamicObject>,
-    pods: PodCache,
     objects: ObjectWatch,
-    tokens: Tokens,
-    stop: CancellationToken,
-    tasks: TaskTracker,
-    /// By the number of the group.
-    groups: BTreeMap<i32, GroupTask>,
+    credentials: ClusterCredentials,
+    groups: GroupTasks,
+    /// Since when no broker names the group that leaves in its routes.
+    unrouted_since: Option<std::time::Instant>,
     /// Generation of the `BrokerCluster` that was last reconciled, successfully or not.
     reconciled: Option<Option<i64>>,
     applied: Option<Applied>,
@@ -110,12 +103,10 @@ impl<'a> ClusterReconciler<'a> {
         Self {
             context,
             object,
-            pods,
             objects,
-            tokens: Tokens::default(),
-            stop,
-            tasks: TaskTracker::new(),
-            groups: BTreeMap::new(),
+            credentials: ClusterCredentials::default(),
+            groups: GroupTasks::new(pods, stop),
+            unrouted_since: None,
             reconciled: None,
             applied: None,
             refusal: None,
@@ -131,7 +122,7 @@ impl<'a> ClusterReconciler<'a> {
         let mut changes = self.objects.changes();
         let mut due = Instant::now();
         let mut next_repair = due;
-        let mut token_due = due;
+        let mut credentials_due = due;
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
@@ -150,25 +141,34 @@ impl<'a> ClusterReconciler<'a> {
             let now = Instant::now();
             if now >= due || self.reconciled != Some(generation) || self.members_have_changed() {
                 self.refusal = self.reconcile(&object).await;
-                let is_done = self.refusal.is_none() && self.missing_groups().is_none();
+                let is_done = self.refusal.is_none() && self.pending().is_none();
                 due = now + if is_done { RESYNC_INTERVAL } else { RETRY_INTERVAL };
                 next_repair = now + REPAIR_INTERVAL;
                 self.reconciled = Some(generation);
                 self.report_refusal(&object).await;
             }
-            if now >= token_due && !self.groups.is_empty() {
-                self.keep_token(&object).await;
-                token_due = now + TOKEN_INTERVAL;
+            if now >= credentials_due && !self.groups.is_empty() {
+                self.keep_credentials(&object).await;
+                credentials_due = now + CREDENTIALS_INTERVAL;
             }
             self.update_status(&object).await;
         }
     }
 
-    /// Brokers and operator need the token even if the spec is refused.
-    async fn keep_token(&self, object: &DynamicObject) {
-        let kept = secrets::keep_token(&self.context.client, &identity(object), &self.tokens).await;
-        if let Err(error) = kept {
-            warn!(cluster = object.name_any(), %error, "cannot keep the token of the brokers");
+    /// Brokers and operator need their credentials even if the spec is refused.
+    async fn keep_credentials(&mut self, object: &DynamicObject) {
+        let loaded = self.groups.loaded_certificates();
+        match self.credentials.keep(&self.context.client, &identity(object), loaded.as_deref()).await {
+            Ok(None) => {}
+            Ok(Some(RotationEvent::Complete)) => {
+                let note = "the internal port has a new certificate";
+                self.publish_event(object, false, reason::CERTIFICATE_REPLACED, note).await;
+            }
+            Ok(Some(RotationEvent::DelayedBy(pod))) => {
+                let note = format!("a new certificate waits for {pod}, which has not loaded the last files");
+                self.publish_event(object, true, reason::CERTIFICATE_DELAYED, &note).await;
+            }
+            Err(error) => warn!(cluster = object.name_any(), %error, "cannot keep the internal credentials"),
         }
     }
 
@@ -181,84 +181,73 @@ impl<'a> ClusterReconciler<'a> {
             }
             Err(refusal) => Some(refusal),
         };
-        if let Err(error) = self.sync_groups(object).await {
-            warn!(cluster = object.name_any(), %error, "cannot list the cluster's broker groups");
+        match self.owned_groups(object).await {
+            Ok(found) => self.groups.sync(found, self.context, &self.credentials.own),
+            Err(error) => {
+                warn!(cluster = object.name_any(), %error, "cannot list the cluster's broker groups")
+            }
         }
         refusal
     }
 
     /// Returns what was applied, and what of the spec is not in force yet nevertheless.
-    async fn apply_spec(&self, object: &DynamicObject) -> Result<(Applied, Option<Refusal>), Refusal> {
-        let null = Value::Null;
-        let spec = read_spec(object.data.get("spec").unwrap_or(&null)).map_err(|errors| invalid(&errors))?;
-        let mut plan = Plan::new(identity(object), spec).map_err(|errors| invalid(&errors))?;
-        let unlisted = |error| Refusal {
-            reason: reason::APPLY_FAILED,
-            message: format!("cannot list the cluster's broker groups and their volumes: {error}"),
-        };
+    async fn apply_spec(&mut self, object: &DynamicObject) -> Result<(Applied, Option<Refusal>), Refusal> {
+        let (context, identity) = (self.context, identity(object));
+        let client = &context.client;
+        let pods = list_pods(context, &identity).await.map_err(unlisted)?;
+        self.credentials.observe(client, &identity, &pods).await.map_err(unlisted)?;
+        let spec =
+            read_spec(object.data.get("spec").unwrap_or(&Value::Null)).map_err(|errors| invalid(&errors))?;
+        let mut plan = Plan::new(identity, spec).map_err(|errors| invalid(&errors))?;
         let existing = self.owned_groups(object).await.map_err(unlisted)?;
-        let claims = volumes::claims(&self.context.client, &plan.identity).await.map_err(unlisted)?;
+        let mut claims = volumes::claims(client, &plan.identity).await.map_err(unlisted)?;
         plan.continue_with(&existing);
-        let obstacle = self.obstacle(&existing);
+        let obstacle =
+            self.groups.check_versions(&existing, |report| report.addresses_revision.is_some()).err();
         plan.continue_groups(&ExistingGroups::new(&existing, &claims), obstacle.is_none())
             .map_err(|error| Refusal { reason: reason::IMMUTABLE_FIELD, message: error.to_string() })?;
-        let applied = self.apply_objects(object, &plan, obstacle).await.map_err(|error| {
-            warn!(cluster = plan.identity.name, %error, "cannot apply the spec");
-            let reason = match error {
-                ApplyError::Taken { .. } => reason::NAME_TAKEN,
-                ApplyError::Secret(_) => reason::SECRET_UNUSABLE,
-                _ => reason::APPLY_FAILED,
-            };
-            Refusal { reason, message: error.to_string() }
-        })?;
-        Ok((applied, volumes::grow(&self.context.client, &plan, &claims).await))
+        let know_tls = self.groups.check_versions(&existing, |report| report.certificate_revision.is_some());
+        plan.credentials = self.credentials.plan(&plan.spec.internal, know_tls);
+        let groups =
+            self.apply_objects(object, &plan, &pods).await.map_err(|error| not_applied(&plan, &error))?;
+
+        let brokers = Brokers::new(self.credentials.own.clone(), context.settings.control_port);
+        let removal =
+            Removal { context, plan: &plan, tasks: &self.groups, brokers, pods: &pods, claims: &claims };
+        let removing = removal.advance(existing.last(), &mut self.unrouted_since).await;
+        let pending = removing
+            .or_else(|| missing_group(&plan, obstacle))
+            .or_else(|| storage_class::pending(&plan, &groups, &claims))
+            .or_else(|| self.credentials.pending());
+        claims.retain(|claim| !storage_class::is_replaced(&plan, &groups, claim));
+        let administrator_secret = plan.administrator_secret().map(|secret| secret.name().to_owned());
+        Ok((Applied { administrator_secret, groups, pending }, volumes::grow(client, &plan, &claims).await))
     }
 
     async fn apply_objects(
-        &self,
+        &mut self,
         object: &DynamicObject,
         plan: &Plan,
-        obstacle: Option<String>,
-    ) -> Result<Applied, ApplyError> {
+        pods: &[Pod],
+    ) -> Result<AppliedGroups, ApplyError> {
         let (client, settings) = (&self.context.client, &self.context.settings);
-        if let Some(created) = secrets::ensure(client, plan, &self.tokens).await? {
+        if let Some(created) = secrets::ensure(client, plan).await? {
             let note =
                 format!("Secret {created} holds the administrator's credentials: username and password");
             self.publish_event(object, false, reason::ADMINISTRATOR_CREATED, &note).await;
         }
-        let groups = apply::apply(client, plan, &settings.domain, &settings.broker_image).await?;
+        self.credentials.keep(client, &plan.identity, None).await?;
+        // A new StatefulSet of a running cluster must not bring another version.
+        let image = pods.iter().find_map(broker_image).unwrap_or(&settings.broker_image);
+        let groups = apply::apply(client, plan, &settings.domain, image).await?;
         if let Err(error) = config_cleanup::delete_unused(self.context, plan).await {
             warn!(cluster = plan.identity.name, %error, "cannot delete unused ConfigMaps");
         }
-        let administrator = plan.administrator_secret();
-        let administrator_secret = administrator.map(|secret| secret.name().to_owned());
-        let missing_groups = plan.next_group().map(|next| {
-            let message = obstacle.unwrap_or_else(|| "it has had no leader".to_owned());
-            let name = names::group(&plan.identity.name, next);
-            Refusal { reason: reason::SCALING, message: format!("{name} is not in use yet: {message}") }
-        });
-        Ok(Applied { administrator_secret, groups, missing_groups })
+        Ok(groups)
     }
 
-    /// Why no broker group can be added to the existing ones now: every broker must be able to learn of it.
-    fn obstacle(&self, existing: &[BrokerGroup]) -> Option<String> {
-        existing.iter().find_map(|group| {
-            let unobserved = || Some(format!("{} has not been observed yet", group.name_any()));
-            let Some(task) = self.groups.get(&group.spec.group) else { return unobserved() };
-            let observation = task.observation.borrow();
-            let Some(observation) = observation.as_ref() else { return unobserved() };
-            observation.observed.possible_members().find_map(|member| match &member.report {
-                None => Some(format!("{} does not answer", member.name)),
-                Some(report) if report.addresses_revision.is_none() => {
-                    Some(format!("{} runs an older version and must be upgraded first", member.name))
-                }
-                Some(_) => None,
-            })
-        })
-    }
-
-    fn missing_groups(&self) -> Option<&Refusal> {
-        self.applied.as_ref()?.missing_groups.as_ref()
+    fn pending(&self) -> Option<&Refusal> {
+        self.applied.as_ref()?.pending.as_ref()
     }
 
     async fn owned_groups(&self, object: &DynamicObject) -> Result<Vec<BrokerGroup>, kube::Error> {
@@ -270,36 +259,6 @@ impl<'a> ClusterReconciler<'a> {
         groups.retain(|group| apply::belongs_to(&identity, &group.metadata));
         groups.sort_by_key(|group| group.spec.group);
         Ok(groups)
-    }
-
-    /// Starts a reconciler for every new group, and stops those of groups that were deleted.
-    async fn sync_groups(&mut self, object: &DynamicObject) -> Result<(), kube::Error> {
-        let found = self.owned_groups(object).await?;
-        self.groups.retain(|id, task| {
-            let exists = found.iter().any(|group| group.spec.group == *id && group.uid() == task.group.uid());
-            if !exists {
-                task.stop.cancel();
-            }
-            exists
-        });
-        for group in found {
-            let id = group.spec.group;
-            if let Some(task) = self.groups.get_mut(&id) {
-                if task.group.spec != group.spec {
-                    task.spec_changed.notify_one();
-                }
-                task.group = group;
-                continue;
-            }
-            let (sender, observation) = watch::channel(None);
-            let (context, pods, tokens) = (self.context.clone(), self.pods.clone(), self.tokens.clone());
-            let (spec_changed, stop) = (Arc::new(Notify::new()), self.stop.child_token());
-            let changed = Arc::clone(&spec_changed);
-            let run = group_task::run(context, group.clone(), pods, tokens, changed, sender, stop.clone());
-            self.tasks.spawn(run);
-            self.groups.insert(id, GroupTask { group, spec_changed, observation, stop });
-        }
-        Ok(())
     }
 
     /// Writes one event per refusal of a generation.
@@ -323,51 +282,20 @@ impl<'a> ClusterReconciler<'a> {
         events::publish(&self.context.client, identity, &regarding, warning, reason, note).await;
     }
 
-    /// Generation of the group's StatefulSet after the last successful application.
-    fn applied_generation(&self, group: i32) -> Option<i64> {
-        let group = u32::try_from(group).ok()?;
-        self.applied.as_ref()?.groups.get(&group)?.generation
-    }
-
     /// Whether members were added or removed since the last successful application, so that another number of pods is
     /// needed, or allowed to be disrupted.
     fn members_have_changed(&self) -> bool {
-        let Some(applied) = self.applied.as_ref().filter(|_| self.refusal.is_none()) else { return false };
-        self.groups.iter().any(|(id, task)| {
-            let (spec, observation) = (&task.group.spec, task.observation.borrow());
-            let applied = u32::try_from(*id).ok().and_then(|id| applied.groups.get(&id));
-            applied.zip(observation.as_ref()).is_some_and(|(applied, observation)| {
-                let status = &observation.observed.recorded;
-                applied.members != Members::new(spec.replicas, Some(status))
-            })
-        })
+        let applied = self.applied.as_ref().filter(|_| self.refusal.is_none());
+        applied.is_some_and(|applied| self.groups.members_differ_from(&applied.groups))
     }
 
     async fn update_status(&self, object: &DynamicObject) {
+        let groups = self.groups.observed(self.applied.as_ref().map(|applied| &applied.groups));
         // After a start, the old status stays until every group has been observed, but not for long.
-        let unobserved = self.groups.values().any(|task| task.observation.borrow().is_none());
+        let unobserved = groups.iter().any(|group| group.observation.is_none());
         if unobserved && self.started.elapsed() < FIRST_OBSERVATION_TIMEOUT {
             return;
         }
-        let groups: Vec<ObservedGroup> = self
-            .groups
-            .iter()
-            .map(|(id, task)| {
-                let observation = task.observation.borrow().clone();
-                let compared = observation.as_ref().and_then(|observation| observation.generation);
-                let seen =
-                    observation.as_ref().and_then(|observation| observation.status.observed_generation);
-                let spec_unseen = seen.is_some() && seen < task.group.metadata.generation;
-                ObservedGroup {
-                    id: *id,
-                    name: task.group.name_any(),
-                    mode: task.group.spec.mode,
-                    replicas: task.group.spec.replicas,
-                    is_outdated: self.applied_generation(*id) > compared || spec_unseen,
-                    observation,
-                }
-            })
-            .collect();
         let recorded: BrokerClusterStatus = object
             .data
             .get("status")
@@ -382,9 +310,7 @@ impl<'a> ClusterReconciler<'a> {
             object.metadata.generation,
             &groups,
             // A group that is not ready says more about what is missing.
-            self.refusal
-                .as_ref()
-                .or(self.missing_groups().filter(|_| groups.iter().all(ObservedGroup::is_ready))),
+            self.refusal.as_ref().or(self.pending().filter(|_| groups.iter().all(ObservedGroup::is_ready))),
             administrator_secret,
             &recorded,
             Timestamp::now(),
@@ -421,4 +347,41 @@ fn invalid(errors: &[FieldError]) -> Refusal {
         reason: reason::INVALID_SPEC,
         message: errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
     }
+}
+
+async fn list_pods(context: &Context, identity: &Identity) -> Result<Vec<Pod>, kube::Error> {
+    let api: Api<Pod> = Api::namespaced(context.client.clone(), &identity.namespace);
+    let selector = format!(
+        "{},{}={}",
+        names::cluster_selector(&identity.name),
+        names::MANAGED_BY_LABEL,
+        names::FIELD_MANAGER
+    );
+    Ok(api.list(&ListParams::default().labels(&selector)).await?.items)
+}
+
+fn broker_image(pod: &Pod) -> Option<&String> {
+    let spec = pod.spec.as_ref().filter(|_| pod.metadata.deletion_timestamp.is_none())?;
+    spec.containers.iter().find(|container| container.name == names::CONTAINER)?.image.as_ref()
+}
+
+fn unlisted(error: kube::Error) -> Refusal {
+    Refusal { reason: reason::APPLY_FAILED, message: format!("cannot list the cluster's objects: {error}") }
+}
+
+fn not_applied(plan: &Plan, error: &ApplyError) -> Refusal {
+    warn!(cluster = plan.identity.name, %error, "cannot apply the spec");
+    let reason = match error {
+        ApplyError::Taken { .. } => reason::NAME_TAKEN,
+        ApplyError::Secret(_) => reason::SECRET_UNUSABLE,
+        _ => reason::APPLY_FAILED,
+    };
+    Refusal { reason, message: error.to_string() }
+}
+
+/// Names the first group of the spec that is not in use yet.
+fn missing_group(plan: &Plan, obstacle: Option<String>) -> Option<Refusal> {
+    let name = names::group(&plan.identity.name, plan.next_group()?);
+    let why = obstacle.unwrap_or_else(|| "it has had no leader".to_owned());
+    Some(Refusal { reason: reason::SCALING, message: format!("{name} is not in use yet: {why}") })
 }

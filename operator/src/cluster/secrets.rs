@@ -1,5 +1,5 @@
 //! The Secrets of a cluster. Those that the spec names are checked; the operator's own are created if they do not
-//! exist. No Secret is ever overwritten, and no value from one is ever logged.
+//! exist. None of these is ever overwritten, and no value from one is ever logged.
 //!
 //! If the Secret with the token of the internal port is deleted, it returns with the same token. So a mistake has no
 //! effect on the brokers.
@@ -18,14 +18,14 @@ use super::{
         secrets::{self, AdministratorSecret, Data, Purpose},
     },
 };
-use crate::{group::tokens::Tokens, names};
+use crate::{group::credentials::Tokens, names};
 
 /// Checks every Secret that the spec names, and creates the operator's own if they do not exist. Returns the name of
 /// the administrator's Secret if this call created it.
 ///
 /// # Errors
 /// Fails at the first Secret that is missing, is not usable, or has another owner.
-pub async fn ensure(client: &Client, plan: &Plan, tokens: &Tokens) -> Result<Option<String>, ApplyError> {
+pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, ApplyError> {
     let api: Api<Secret> = Api::namespaced(client.clone(), &plan.identity.namespace);
     if let Some(tls) = &plan.spec.tls {
         check_named(&api, Purpose::Certificate, "spec.tls.secretName", &tls.secret_name).await?;
@@ -34,15 +34,12 @@ pub async fn ensure(client: &Client, plan: &Plan, tokens: &Tokens) -> Result<Opt
     if let Some(AdministratorSecret::FromSpec(name)) = &administrator {
         check_named(&api, Purpose::Administrator, "spec.auth.administrator.secretName", name).await?;
     }
-    if let Some(found) = keep_token(client, &plan.identity, tokens).await? {
-        check_owner(plan, "Secret", &names::secret(&plan.identity.name), &found.metadata)?;
-    }
     let Some(AdministratorSecret::Generated(name)) = administrator else { return Ok(None) };
     let Some(found) = api.get_opt(&name).await.map_err(|error| failed(&name, error))? else {
         create(&api, &plan.identity, &name, "kubernetes.io/basic-auth", credentials()).await?;
         return Ok(Some(name));
     };
-    check_owner(plan, "Secret", &name, &found.metadata)?;
+    check_owner(&plan.identity, "Secret", &name, &found.metadata)?;
     let data = found.data.unwrap_or_default();
     secrets::check(Purpose::Administrator, "spec.auth.administrator", &name, &data)?;
     Ok(None)
@@ -89,14 +86,8 @@ async fn check_named(api: &Api<Secret>, purpose: Purpose, field: &str, name: &st
     Ok(secrets::check(purpose, field, name, &found.data.unwrap_or_default())?)
 }
 
-/// Creates a Secret that belongs to the cluster.
-async fn create(
-    api: &Api<Secret>,
-    identity: &Identity,
-    name: &str,
-    type_: &str,
-    data: Data,
-) -> Result<(), ApplyError> {
+/// A Secret that belongs to the cluster.
+pub(super) fn owned(identity: &Identity, name: &str, type_: &str, data: Data) -> Secret {
     let mut secret = Secret {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),
@@ -108,6 +99,17 @@ async fn create(
         ..Secret::default()
     };
     secret.metadata.owner_references = serde_json::from_value(json!([objects::owner(identity)])).ok();
+    secret
+}
+
+async fn create(
+    api: &Api<Secret>,
+    identity: &Identity,
+    name: &str,
+    type_: &str,
+    data: Data,
+) -> Result<(), ApplyError> {
+    let secret = owned(identity, name, type_, data);
     api.create(&PostParams::default(), &secret).await.map_err(|error| failed(name, error))?;
     info!(name, "created the Secret");
     Ok(())
@@ -126,6 +128,6 @@ fn random_token() -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn failed(name: &str, error: kube::Error) -> ApplyError {
+pub(super) fn failed(name: &str, error: kube::Error) -> ApplyError {
     ApplyError::Kube { kind: "Secret", name: name.to_owned(), error: Box::new(error) }
 }

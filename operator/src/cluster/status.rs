@@ -173,6 +173,7 @@ fn known_reason(text: &str) -> &'static str {
         reason::BROKERS_NOT_READY,
         reason::ROLLING_OUT,
         reason::SCALING,
+        reason::MOVING_VOLUMES,
         reason::NO_WRITE_QUORUM,
         reason::NOT_ENOUGH_DISK_SPACE,
         reason::DISK_HUNG,

@@ -34,7 +34,7 @@ pub(super) async fn grow(client: &Client, plan: &Plan, claims: &[PersistentVolum
     let mut missing = None;
     for claim in claims {
         // A claim without a volume cannot be resized yet. The next application tries again.
-        if claim.status.as_ref().and_then(|status| status.phase.as_deref()) != Some("Bound") {
+        if phase(claim) != Some("Bound") {
             continue;
         }
         let name = claim.name_any();
@@ -68,6 +68,19 @@ fn growing(claim: &PersistentVolumeClaim, wanted: &str) -> Refusal {
         message += &format!(": {told}");
     }
     Refusal { reason: reason::VOLUMES_TOO_SMALL, message }
+}
+
+/// Whether the claim has no volume yet, and was not made for one with data.
+pub(crate) fn is_empty(claim: &PersistentVolumeClaim) -> bool {
+    phase(claim) == Some("Pending")
+        && claim
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.volume_name.is_none() && spec.data_source_ref.is_none())
+}
+
+fn phase(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.status.as_ref()?.phase.as_deref()
 }
 
 fn requested(claim: &PersistentVolumeClaim) -> Option<&str> {

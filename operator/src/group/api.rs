@@ -1,7 +1,7 @@
 //! Makes the reconciler's calls to the API server.
 
 use k8s_openapi::api::{
-    core::v1::{ObjectReference, Pod},
+    core::v1::{ObjectReference, PersistentVolumeClaim, Pod},
     events::v1::Event,
 };
 use kube::{
@@ -11,9 +11,13 @@ use kube::{
 };
 use mainstay_crds::BrokerGroup;
 use serde_json::{Value, json};
+use tracing::info;
 
 use super::{
-    decide::pod_failure::{EventQuery, EventSubject, FailureEvent},
+    decide::{
+        pod_failure::{EventQuery, EventSubject, FailureEvent},
+        volumes::{ClaimState, OutdatedClaim},
+    },
     host::{Answer, ApiRequest, CallError, Revision},
 };
 use crate::{
@@ -22,7 +26,9 @@ use crate::{
         resources::{
             objects::Kind,
             revisions::{self, EqualRevisions},
+            workload::Existing,
         },
+        storage_class, volumes,
     },
     context::Context,
     events, names,
@@ -45,6 +51,7 @@ pub struct GroupApi {
     group: BrokerGroup,
     groups: Api<BrokerGroup>,
     pods: Api<Pod>,
+    claims: Api<PersistentVolumeClaim>,
     stateful_sets: Api<DynamicObject>,
     events: Api<Event>,
 }
@@ -63,6 +70,7 @@ impl GroupApi {
         Self {
             groups: Api::namespaced(client.clone(), &namespace),
             pods: Api::namespaced(client.clone(), &namespace),
+            claims: Api::namespaced(client.clone(), &namespace),
             stateful_sets: Api::namespaced_with(client.clone(), &namespace, &sets),
             events: Api::namespaced(client.clone(), &namespace),
             context,
@@ -88,6 +96,7 @@ impl GroupApi {
                 self.pods.delete(&name, &DeleteParams::default().preconditions(same)).await?;
                 Ok(Answer::Done)
             }
+            ApiRequest::DeleteClaim { member, version } => self.delete_claim(&member, version).await,
             ApiRequest::LabelPod { name, uid, role, routable } => {
                 let mut labels = json!({ (names::ROUTABLE_LABEL): routable.to_string() });
                 if let Some(role) = role {
@@ -120,7 +129,44 @@ impl GroupApi {
         let Some(set) = self.stateful_sets.get_opt(&self.group.name_any()).await? else { return Ok(None) };
         let (generation, equal) = (set.metadata.generation, EqualRevisions::read(set.annotations()));
         let equal = equal.names().to_vec();
-        Ok(revisions::newest(&set).map(|name| Revision { generation, name, equal }))
+        let outdated_claims = self.outdated_claims(Existing::of(&set).target_class()).await?;
+        Ok(revisions::newest(&set).map(|name| Revision { generation, name, equal, outdated_claims }))
+    }
+
+    async fn outdated_claims(&self, class: Option<&str>) -> Result<Vec<OutdatedClaim>, CallError> {
+        let selector = names::group_selector(&self.group.spec.cluster, self.group.spec.group.unsigned_abs());
+        let claims = self.claims.list(&ListParams::default().labels(&selector)).await?;
+        let describe = |claim: &PersistentVolumeClaim| {
+            let state = match claim.metadata.deletion_timestamp {
+                Some(_) => ClaimState::Deleting,
+                None if volumes::is_empty(claim) => ClaimState::Pending,
+                None => ClaimState::Bound,
+            };
+            let member = claim.name_any().strip_prefix(&names::claim(""))?.to_owned();
+            Some(OutdatedClaim { member, version: claim.resource_version()?, state })
+        };
+        Ok(claims
+            .iter()
+            .filter(|claim| storage_class::is_outdated(claim, class))
+            .filter_map(describe)
+            .collect())
+    }
+
+    async fn delete_claim(&self, member: &str, version: String) -> Result<Answer, CallError> {
+        let name = names::claim(member);
+        let unchanged = Preconditions { uid: None, resource_version: Some(version) };
+        match self
+            .claims
+            .delete(&name, &DeleteParams::default().preconditions(unchanged))
+            .await
+            .map_err(CallError::from)
+        {
+            Ok(_) => info!(name, "deleted the volume claim, which has another storage class"),
+            // Every decision repeats the request until the claims are read again.
+            Err(CallError::Conflict | CallError::NotFound) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Answer::Done)
     }
 
     async fn newest_failure(&self, query: EventQuery) -> Result<Option<FailureEvent>, CallError> {

@@ -4,66 +4,77 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use mainstay_crds::{
     cluster::Mode as SpecMode,
-    group::{self, OrderKind},
+    group::{self, Departure, OrderKind},
 };
 use mainstay_proto::control::{
     AbandonChangeRequest, AdoptMembershipRequest, BrokerAddress, CampaignRequest, ChangeMembershipRequest,
-    Disk as WireDisk, Epoch as WireEpoch, GrantLeaseRequest, GroupAddresses, Mode as WireMode, Part,
-    PromoteRequest, Role as WireRole, SetAddressesRequest, StatusRequest, StatusResponse, StepDownRequest,
-    control_client::ControlClient,
+    CheckDrainedRequest, Departure as WireDeparture, Disk as WireDisk, Epoch as WireEpoch, GrantLeaseRequest,
+    GroupAddresses, Mode as WireMode, Part, PromoteRequest, Role as WireRole, SetAddressesRequest,
+    StatusRequest, StatusResponse, StepDownRequest, control_client::ControlClient,
 };
+use mainstay_proto::dialer::{Dialer, Fallback, Refused};
 use tonic::{
     Code, Request, Status,
     transport::{Channel, Endpoint},
 };
 
 use super::{
+    credentials::Credentials,
     decide::{
         action::{MembershipChange, NewMode},
         observed::{Disk, Epoch, Mode, Moment, NodeId, Report, Role, Tail},
     },
     host::{Answer, BrokerRequest, CallError},
-    tokens::Tokens,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// For its backlog, a leader asks the other groups about every consumer group.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connections to the brokers of one group.
 #[derive(Debug)]
 pub struct Brokers {
-    tokens: Tokens,
+    credentials: Credentials,
     port: u16,
-    /// The address and the connection of each member.
-    channels: Mutex<BTreeMap<String, (String, Channel)>>,
+    /// The connection of each member, with the address and the fallback that it was made for.
+    channels: Mutex<BTreeMap<String, (String, Fallback, Channel)>>,
 }
 
 impl Brokers {
-    pub fn new(tokens: Tokens, port: u16) -> Self {
-        Self { tokens, port, channels: Mutex::default() }
+    pub fn new(credentials: Credentials, port: u16) -> Self {
+        Self { credentials, port, channels: Mutex::default() }
     }
 
     fn client(&self, member: &str, ip: &str) -> Result<ControlClient<Channel>, CallError> {
         let mut channels = self.channels.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if let Some((_, channel)) = channels.get(member).filter(|(known, _)| known == ip) {
+        let fallback = self.credentials.tokens.current().map_or(Fallback::None, |_| Fallback::Plaintext);
+        if let Some((.., channel)) = channels.get(member).filter(|known| known.0 == ip && known.1 == fallback)
+        {
             return Ok(ControlClient::new(channel.clone()));
         }
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
         let endpoint = Endpoint::from_shared(format!("http://{host}:{}", self.port))
             .map_err(|_| CallError::Failed(format!("invalid address {ip}")))?;
+        let certificate = self.credentials.certificate.clone();
         let channel = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(2))
-            .tcp_nodelay(true)
-            .connect_lazy();
-        channels.insert(member.to_owned(), (ip.to_owned(), channel.clone()));
+            .connect_with_connector_lazy(Dialer { certificate, fallback, timeout: CONNECT_TIMEOUT });
+        channels.insert(member.to_owned(), (ip.to_owned(), fallback, channel.clone()));
         Ok(ControlClient::new(channel))
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        self.tokens.attach(request.metadata_mut());
+        self.credentials.tokens.attach(request.metadata_mut());
         request
+    }
+
+    /// Asks the leader of a group that leaves for messages that are still needed.
+    pub(crate) async fn backlog(&self, member: &str, ip: &str) -> Result<Option<String>, CallError> {
+        let mut request = self.request(CheckDrainedRequest {});
+        request.set_timeout(BACKLOG_TIMEOUT);
+        Ok(self.client(member, ip)?.check_drained(request).await?.into_inner().backlog)
     }
 
     /// Calls the member at this address.
@@ -138,6 +149,7 @@ impl From<Status> for CallError {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::Unauthenticated => Self::Unauthenticated,
+            _ if Refused::among(&status).is_some() => Self::Unauthenticated,
             _ => Self::Failed(status.to_string()),
         }
     }
@@ -163,6 +175,11 @@ fn membership_change(change: MembershipChange) -> ChangeMembershipRequest {
 pub fn addresses(groups: Vec<group::GroupAddresses>) -> SetAddressesRequest {
     let group = |group: group::GroupAddresses| GroupAddresses {
         address: group.address,
+        departure: i32::from(match group.departure {
+            None => WireDeparture::Staying,
+            Some(Departure::Draining) => WireDeparture::Draining,
+            Some(Departure::Unrouted | Departure::Deleting) => WireDeparture::Unrouted,
+        }),
         members: group
             .members
             .into_iter()
@@ -214,6 +231,7 @@ fn report(answer: StatusResponse) -> Option<Report> {
         kind,
         // Brokers that do not report their disk are older than this call, too.
         addresses_revision: reports_disk.then_some(answer.addresses_revision),
+        certificate_revision: answer.certificate_revision,
         write_quorum: answer.write_quorum as usize,
         node: NodeId::new(answer.node_id)?,
         role,

@@ -164,6 +164,8 @@ fn is_needed(running: &Running, newer: &[Action], memory: &Memory) -> bool {
                 _ => false,
             })
         }
+        // The volume may be needed by now.
+        Action::DeleteClaim { .. } => newer.contains(&running.action),
         // Brokers wait for these changes of the status, so they take over its turn.
         Action::Publish(_) => !newer
             .iter()
@@ -203,6 +205,7 @@ fn kind(action: &Action) -> &'static str {
         Action::SendForcedMembership { .. } => "adopt_membership",
         Action::EvictPod { .. } => "evict_pod",
         Action::DeletePod { .. } => "delete_pod",
+        Action::DeleteClaim { .. } => "delete_claim",
         Action::Label { .. } => "label",
         Action::Publish(_) => "publish",
         Action::Event { .. } => "event",

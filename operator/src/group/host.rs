@@ -14,6 +14,7 @@ use super::{
         action::MembershipChange,
         observed::{Epoch, Moment, NodeId, Pod, Report},
         pod_failure::{EventQuery, FailureEvent},
+        volumes::OutdatedClaim,
     },
     reconciler::Observation,
 };
@@ -77,6 +78,11 @@ pub enum ApiRequest {
     DeletePod {
         name: String,
         uid: String,
+    },
+    /// Deletes the member's volume claim, unless it was changed or deleted since this resource version.
+    DeleteClaim {
+        member: String,
+        version: String,
     },
     LabelPod {
         name: String,
@@ -147,6 +153,8 @@ pub struct Revision {
     pub name: String,
     /// Older ones whose pods need no restart.
     pub equal: Vec<String>,
+    /// The volume claims that do not have the storage class of this StatefulSet.
+    pub outdated_claims: Vec<OutdatedClaim>,
 }
 
 impl Revision {
@@ -178,8 +186,8 @@ pub enum CallError {
     Conflict,
     #[error("more than one PodDisruptionBudget selects the pod")]
     SeveralBudgets,
-    /// The broker runs, but knows none of the operator's tokens.
-    #[error("the broker refuses the operator's token")]
+    /// The broker runs, but knows none of the operator's credentials.
+    #[error("the broker refuses the operator's credentials")]
     Unauthenticated,
     /// No answer in time, or refused by the broker, or any other error.
     #[error("{0}")]

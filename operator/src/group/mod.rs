@@ -5,6 +5,8 @@
 pub mod api;
 #[cfg(feature = "controller")]
 pub mod brokers;
+#[cfg(feature = "controller")]
+pub mod credentials;
 pub mod decide;
 mod executor;
 pub mod host;
@@ -14,5 +16,3 @@ pub mod reconciler;
 mod steps;
 #[cfg(feature = "controller")]
 pub mod task;
-#[cfg(feature = "controller")]
-pub mod tokens;

@@ -33,7 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two reconciliations, so that a burst of pod changes causes only one.
 const MIN_INTERVAL: Duration = Duration::from_millis(30);
 
-/// How long a member that has refused the operator's token counts as running. It may only answer late.
+/// How long a member that has refused the operator's credentials counts as running. It may only answer late.
 const REFUSAL_AGE: Duration = Duration::from_secs(5);
 
 /// Everything that wakes a reconciler.
@@ -83,7 +83,7 @@ pub struct GroupReconciler {
     unanswered: BTreeMap<CallId, String>,
     /// The reports of this observation, by member.
     reports: BTreeMap<String, Report>,
-    /// When members have refused the operator's token, unless they have answered since.
+    /// When members have refused the operator's credentials, unless they have answered since.
     refusals: BTreeMap<String, Moment>,
     /// The read in progress, and the resource version of the `BrokerGroup` when it began.
     reading: Option<(CallId, Option<String>)>,
@@ -257,7 +257,7 @@ impl GroupReconciler {
         let member = |(ordinal, name): (usize, String)| Member {
             pod: host.pod(&name, revision),
             report: self.reports.remove(&name),
-            refuses_token: self.refusals.get(&name).is_some_and(refuses),
+            refuses_credentials: self.refusals.get(&name).is_some_and(refuses),
             ordinal,
             name,
         };
@@ -267,6 +267,7 @@ impl GroupReconciler {
             addresses: spec.addresses.clone(),
             failover_delay: parse_duration(&spec.failover_delay).unwrap_or(Duration::ZERO),
             members: members.into_iter().map(member).collect(),
+            outdated_claims: revision.map(|revision| revision.outdated_claims.clone()).unwrap_or_default(),
             failure: self.failure.clone(),
             recorded: object.status.clone().unwrap_or_default(),
             generation: object.metadata.generation,

@@ -71,6 +71,9 @@ fn start(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
         Action::EvictPod { .. } | Action::DeletePod { .. } => {
             api(Step::ReadRevision, ApiRequest::ReadRevision)
         }
+        Action::DeleteClaim { member, version } => {
+            api(Step::Last, ApiRequest::DeleteClaim { member: member.clone(), version: version.clone() })
+        }
         Action::Label { member, uid, role, routable } => {
             let (name, uid) = (member.clone(), uid.clone());
             api(Step::Last, ApiRequest::LabelPod { name, uid, role: *role, routable: *routable })
@@ -170,7 +173,13 @@ fn replace_pod(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
         return Ok(None);
     };
     let pod = host.pod(member, group.revision.as_ref());
-    if !pod.is_some_and(|pod| pod.uid == *uid && pod.outdated) {
+    let moves = matches!(action, Action::EvictPod { .. })
+        && group
+            .revision
+            .iter()
+            .flat_map(|revision| &revision.outdated_claims)
+            .any(|claim| claim.member == *member);
+    if !pod.is_some_and(|pod| pod.uid == *uid && (pod.outdated || moves)) {
         return Err(format!("pod {member} is not to be deleted any more"));
     }
     if matches!(action, Action::DeletePod { .. }) {

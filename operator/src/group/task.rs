@@ -12,31 +12,31 @@ use tracing::{info, warn};
 use super::{
     api::GroupApi,
     brokers::Brokers,
+    credentials::Credentials,
     decide::observed::{Moment, Pod},
     host::{Answer, CallError, CallId, Host, Request, Revision},
     pods::{GroupKey, PodCache, describe, ip},
     reconciler::{GroupReconciler, Input, Observation},
-    tokens::Tokens,
 };
 use crate::context::Context;
 
 /// Time until the next attempt to read the revision that the reconciler needs to start.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reconciles the group until it is deleted or `stop` is cancelled. Begins when there is a token for its brokers. Every
+/// Reconciles the group until it is deleted or `stop` is cancelled. Begins when the operator has credentials. Every
 /// reconciliation sends its observation. `spec_changed` tells that the spec of the `BrokerGroup` has changed, which is
 /// noticed later without it, too.
 pub async fn run(
     context: Context,
     group: BrokerGroup,
     pods: PodCache,
-    tokens: Tokens,
+    credentials: Credentials,
     spec_changed: Arc<Notify>,
     observations: watch::Sender<Option<Observation>>,
     stop: CancellationToken,
 ) {
     tokio::select! {
-        () = reconcile(context, group, pods, tokens, &spec_changed, observations) => {}
+        () = reconcile(context, group, pods, credentials, &spec_changed, observations) => {}
         () = stop.cancelled() => {}
     }
 }
@@ -45,7 +45,7 @@ async fn reconcile(
     context: Context,
     group: BrokerGroup,
     pods: PodCache,
-    tokens: Tokens,
+    credentials: Credentials,
     spec_changed: &Notify,
     observations: watch::Sender<Option<Observation>>,
 ) {
@@ -53,7 +53,7 @@ async fn reconcile(
     let mut pod_changes = pods.changes();
     pods.ready().await;
     let api = GroupApi::new(context.clone(), group.clone());
-    tokens.ready().await;
+    credentials.ready().await;
     let revision = loop {
         match api.revision().await {
             Ok(revision) => break revision,
@@ -63,7 +63,7 @@ async fn reconcile(
     };
     info!(namespace = key.0, group = key.1, "reconciling the group");
     let (answers, mut answered) = mpsc::unbounded_channel();
-    let brokers = Brokers::new(tokens, context.settings.control_port);
+    let brokers = Brokers::new(credentials, context.settings.control_port);
     let clients = Arc::new(Clients { namespace: key.0.clone(), api, pods, brokers });
     let (calls, last_call) = (BTreeMap::new(), 0);
     let mut host = TaskHost { context, clients, answers, calls, last_call, observations };

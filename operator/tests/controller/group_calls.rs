@@ -8,12 +8,12 @@ use mainstay_crds::{BrokerGroup, group::OrderKind};
 use mainstay_operator::group::{
     api::GroupApi,
     brokers::Brokers,
+    credentials::Credentials,
     decide::{
         observed::{Epoch, NodeId},
         pod_failure::{EventQuery, EventSubject},
     },
     host::{Answer, ApiRequest, BrokerRequest, CallError},
-    tokens::Tokens,
 };
 use mainstay_proto::{control::AdoptMembershipRequest, token::Token};
 use serde_json::json;
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::support::{
     api::{BUDGET_SPENT, FakeApi, SEVERAL_BUDGETS},
-    broker::{FakeGroup, ip},
+    broker::FakeGroup,
     context, eventually,
 };
 use crate::world::*;
@@ -87,10 +87,10 @@ async fn only_evictions_depend_on_pod_disruption_budgets() {
     assert!(api.get(&path).is_none());
 }
 
-fn tokens(current: &str) -> Tokens {
-    let tokens = Tokens::default();
-    tokens.set_current(Token::new(current).expect("is printable"));
-    tokens
+fn tokens(current: &str) -> Credentials {
+    let credentials = Credentials::default();
+    credentials.tokens.set_current(Token::new(current).expect("is printable"));
+    credentials
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,7 +130,7 @@ async fn brokers_get_orders_and_forced_memberships() {
     let brokers = Brokers::new(tokens("secret"), group.port);
     let call = |ordinal: usize, request: BrokerRequest| {
         let (brokers, name) = (&brokers, group.pod(ordinal));
-        async move { brokers.call(&name, &ip(ordinal).to_string(), request).await }
+        async move { brokers.call(&name, &group.ip(ordinal).to_string(), request).await }
     };
     let kind = OrderKind::Campaign;
     let elect =
@@ -152,11 +152,11 @@ async fn brokers_get_orders_and_forced_memberships() {
 
     let Ok(Answer::Report(report)) = call(0, BrokerRequest::Status).await else { panic!("it answers") };
     assert_eq!(Some(report.node), NodeId::new(1));
-    let other = brokers.call("orders-0-2", &ip(0).to_string(), BrokerRequest::Status).await;
+    let other = brokers.call("orders-0-2", &group.ip(0).to_string(), BrokerRequest::Status).await;
     assert!(other.is_err(), "another broker has the address: {other:?}");
 
     let stranger = Brokers::new(tokens("wrong"), group.port);
-    let refused = stranger.call("orders-0-0", &ip(0).to_string(), BrokerRequest::Status).await;
+    let refused = stranger.call("orders-0-0", &group.ip(0).to_string(), BrokerRequest::Status).await;
     assert_eq!(refused.err(), Some(CallError::Unauthenticated));
 }
 

@@ -11,6 +11,7 @@ use mainstay_operator::cluster::resources::{
     groups::ExistingGroups,
     objects::{Kind, supporting},
 };
+use mainstay_proto::control::Departure;
 use serde_json::{Value, json};
 
 use crate::resources::{new_set, plan};
@@ -168,5 +169,69 @@ async fn brokers_learn_of_a_new_group_when_it_has_had_a_leader() {
     .await;
     let evicted = api.take_writes().into_iter().find(|(_, path)| path.ends_with("/eviction"));
     assert_eq!(evicted, None, "no broker is restarted");
+    running.end().await;
+}
+
+const SECOND_CLAIM: &str = "/api/v1/namespaces/default/persistentvolumeclaims/data-orders-1-0";
+
+async fn wait_message(api: &FakeApi, text: &str) {
+    eventually(text, || {
+        condition(&api.get(CLUSTER)?, "Ready").filter(|(.., message)| message.contains(text))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back() {
+    let (api, first) = replicas_with_pods(2).await;
+    let second = first.start_second().await;
+    api.put(CLUSTER, cluster(sync_spec()));
+    let running = Running::start(&api, first.port);
+    wait_message(&api, "true of every").await;
+    set_groups(&api, 2);
+    (0..3).for_each(|ordinal| put_pod(&api, &second, ordinal));
+    let told = async |departure: Departure| {
+        eventually(departure.as_str_name(), || {
+            (first.addresses(0).groups.get(1)?.departure() == departure).then_some(())
+        })
+        .await;
+    };
+    told(Departure::Staying).await;
+    api.put(SECOND_CLAIM, claim(1, Value::Null));
+
+    set_groups(&api, 1);
+    told(Departure::Unrouted).await;
+    second.set_backlog(Some("a late message"));
+    wait_message(&api, "a late message").await;
+    told(Departure::Draining).await;
+    set_groups(&api, 2);
+    told(Departure::Staying).await;
+    set_groups(&api, 1);
+    told(Departure::Draining).await;
+    running.end().await;
+    assert!(api.get(SECOND_SET).and(api.get(SECOND_CLAIM)).is_some());
+
+    second.set_backlog(None);
+    let running = Running::start(&api, first.port);
+    told(Departure::Unrouted).await;
+    for object in [SECOND_SET, SECOND_CLAIM, SECOND_GROUP] {
+        eventually(object, || api.get(object).is_none().then_some(())).await;
+    }
+    wait_message(&api, "true of every").await;
+    assert_eq!(first.addresses(0).groups.len(), 1);
+    assert!(api.get(SET).and(api.get(&pod_path("orders-0-0"))).is_some());
+    running.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_never_got_a_volume_is_removed_without_its_brokers() {
+    let (api, brokers) = replicas_with_pods(2).await;
+    api.put(CLUSTER, cluster(sync_spec()));
+    let running = Running::start(&api, brokers.port);
+    wait_message(&api, "true of every").await;
+    set_groups(&api, 2);
+    eventually("the second group", || api.get(SECOND_SET)).await;
+    set_groups(&api, 1);
+    eventually("its removal", || api.get(SECOND_GROUP).is_none().then_some(())).await;
     running.end().await;
 }

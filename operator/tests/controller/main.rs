@@ -1,6 +1,7 @@
 //! The controller with an API server in memory and brokers on loopback addresses.
 
 mod access;
+mod certificates;
 mod chart;
 mod client_services;
 mod config_maps;

@@ -50,7 +50,12 @@ fn a_pod_that_does_not_run_says_why() {
 
 #[test]
 fn a_pod_is_outdated_if_the_newest_revision_differs_in_what_it_needs() {
-    let newest = Revision { generation: Some(1), name: "3".to_owned(), equal: vec!["2".to_owned()] };
+    let newest = Revision {
+        generation: Some(1),
+        name: "3".to_owned(),
+        equal: vec!["2".to_owned()],
+        outdated_claims: Vec::new(),
+    };
     let is_outdated = |own: &str, newest: Option<&Revision>| {
         let labels = json!({ "controller-revision-hash": own });
         let pod: Pod = serde_json::from_value(json!({ "metadata": { "labels": labels } })).expect("fits");

@@ -53,6 +53,7 @@ const KNOWN_KEYS: &[&str] = &[
     "limits.max_delay",
     "limits.memory",
     "internal.secret_file",
+    "internal.tls_dir",
     "tls.cert_file",
     "tls.key_file",
     "auth.enabled",

@@ -51,6 +51,18 @@ async fn the_operator_reaches_brokers_with_the_old_token_and_with_the_new_one() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn brokers_that_are_too_old_for_a_certificate_keep_their_token() {
+    let (api, _brokers, running) = started().await;
+    let (mut object, before) = (api.get(CLUSTER).expect("there"), config(&api));
+    object["spec"]["internal"] = json!({ "authentication": "MutualTls" });
+    api.put(CLUSTER, object);
+    let message = ready(&api, "RollingOut").await;
+    assert!(message.contains("orders-0-0 runs an older version"), "{message}");
+    assert_eq!(config(&api), before);
+    running.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_refuses_the_operator_is_reported_and_not_replaced() {
     let (api, brokers, running) = started().await;
     brokers.refuse_calls(0);

@@ -6,11 +6,7 @@ use mainstay_operator::watcher;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{
-    api::FakeApi,
-    broker::{FakeGroup, ip},
-    context, eventually,
-};
+use crate::support::{api::FakeApi, broker::FakeGroup, context, eventually};
 
 pub(crate) const GROUP: &str = "/apis/mainstay.dev/v1alpha1/namespaces/default/brokergroups/orders-0";
 pub(crate) const CLUSTER: &str = "/apis/mainstay.dev/v1alpha1/namespaces/default/brokerclusters/orders";
@@ -74,10 +70,11 @@ pub(crate) fn put_pod_with(api: &FakeApi, group: &FakeGroup, ordinal: usize, rev
         "apiVersion": "v1", "kind": "Pod",
         "metadata": { "name": name, "namespace": "default", "labels": {
             "app.kubernetes.io/managed-by": "mainstay-operator", "mainstay.dev/cluster": "orders",
-            "mainstay.dev/group": "0", "mainstay.dev/routable": "true", "controller-revision-hash": revision,
+            "mainstay.dev/group": group.number().to_string(), "mainstay.dev/routable": "true",
+            "controller-revision-hash": revision,
         } },
         "spec": spec,
-        "status": { "podIP": ip(ordinal).to_string(), "conditions": [{ "type": "Ready", "status": "True" }] },
+        "status": { "podIP": group.ip(ordinal).to_string(), "conditions": [{ "type": "Ready", "status": "True" }] },
     }));
 }
 

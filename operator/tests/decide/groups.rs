@@ -53,6 +53,7 @@ pub(crate) fn report(node: u64, role: Role) -> Report {
         voters: Vec::new(),
         learners: Vec::new(),
         changing: false,
+        certificate_revision: None,
         addresses_revision: None,
         quarantined: Vec::new(),
         problem: String::new(),
@@ -78,13 +79,14 @@ pub(crate) fn fresh(mode: Mode, replicas: u64) -> Observed {
             zone: None,
         }),
         report: Some(report(ordinal + 1, Role::Follower)),
-        refuses_token: false,
+        refuses_credentials: false,
     };
     Observed {
         wanted: Replication { replicas: replicas as usize, mode },
         addresses: None,
         failover_delay: Duration::ZERO,
         members: (0..replicas).map(member).collect(),
+        outdated_claims: Vec::new(),
         failure: None,
         recorded: BrokerGroupStatus::default(),
         generation: Some(1),

@@ -170,7 +170,12 @@ impl World {
             }
             Request::Api(ApiRequest::ReadRevision) => {
                 let (generation, name) = (Some(1), "newest".to_owned());
-                Ok(Answer::Revision(Some(Revision { generation, name, equal: Vec::new() })))
+                Ok(Answer::Revision(Some(Revision {
+                    generation,
+                    name,
+                    equal: Vec::new(),
+                    outdated_claims: Vec::new(),
+                })))
             }
             Request::Api(ApiRequest::ReadFailure(query)) => {
                 let note = self.failure.clone();

@@ -15,6 +15,7 @@ mod rollout;
 mod scaling;
 mod scaling_waits;
 mod status;
+mod volumes;
 
 use mainstay_operator::group::decide::{
     HEALTHY_INTERVAL, LEASE_INTERVAL, action::Action, decide, observed::Mode,

@@ -1,4 +1,4 @@
-//! Brokers that refuse the operator's token. They run, so they are not replaced.
+//! Brokers that refuse the operator's credentials. They run, so they are not replaced.
 
 use mainstay_crds::{BrokerGroupStatus, group::OrderKind};
 use mainstay_operator::group::{
@@ -12,10 +12,10 @@ use mainstay_operator::group::{
 use crate::groups::*;
 use crate::host::{Group, Reaction};
 
-/// The member answers only that it refuses the token.
+/// The member answers only that it refuses the credentials.
 fn refuse(observed: &mut Observed, ordinal: usize) {
     observed.members[ordinal].report = None;
-    observed.members[ordinal].refuses_token = true;
+    observed.members[ordinal].refuses_credentials = true;
 }
 
 /// The followers do not hear the leader any more.
@@ -52,7 +52,7 @@ fn a_leader_that_refuses_the_operator_stays_while_followers_hear_it() {
         assert_eq!(observed.recorded.members[0].role, "Unauthenticated");
 
         // Then it only answers late, which is no reason to replace it at once.
-        observed.members[0].refuses_token = false;
+        observed.members[0].refuses_credentials = false;
         let decision = decide(&observed, &memory, at(60_000));
         assert_eq!(orders(&decision), [], "{mode:?}");
     }
@@ -75,7 +75,7 @@ fn nobody_is_promoted_while_a_member_refuses_the_operator() {
     let (_, message) = condition(&observed.recorded, "Writable");
     assert!(message.contains("token is refused by orders-0-0"), "{message}");
 
-    observed.members[0].refuses_token = false;
+    observed.members[0].refuses_credentials = false;
     let decision = decide(&observed, &memory, at(60_000));
     let promoted = (2, "orders-0-1".to_owned(), OrderKind::Promote);
     assert_eq!(orders(&decision), [promoted], "it does not answer at all any more");

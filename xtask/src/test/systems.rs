@@ -5,6 +5,7 @@ use std::process::Command;
 use std::thread;
 
 use anyhow::{Result, anyhow};
+use mainstay_e2e::Precision;
 
 use crate::images::{self, Programs};
 use crate::tally::{Execution, Tally};
@@ -67,9 +68,12 @@ fn on_brokers(programs: &Programs, program: &str, folder: &str) -> Result<Comman
 }
 
 pub(super) fn kubernetes(tally: &mut Tally, run_dir: &Path, full_length: bool) -> Result<()> {
-    let (scenarios, rounds) =
-        if full_length { (mainstay_e2e::all().to_vec(), ROUNDS) } else { (mainstay_e2e::short(), 1) };
-    for outcome in e2e::on_cluster(run_dir, false, &scenarios, rounds)? {
+    let (scenarios, rounds, precision) = if full_length {
+        (mainstay_e2e::all().to_vec(), ROUNDS, Precision::Exact)
+    } else {
+        (mainstay_e2e::short(), 1, Precision::Rough)
+    };
+    for outcome in e2e::on_cluster(run_dir, false, &scenarios, rounds, precision)? {
         tally.count(outcome.name, outcome.failure.as_deref());
         tally.add_time(outcome.name, outcome.took);
     }

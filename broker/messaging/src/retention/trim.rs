@@ -10,6 +10,7 @@ use crate::consumers::subscription::Subscription;
 use crate::outcome::Outcome;
 use crate::queues::index::QueueIndex;
 use crate::state::{State, TopicState};
+use crate::types::names::TopicName;
 
 impl State {
     pub(crate) fn trim(&mut self, through: LogIndex) -> Outcome {
@@ -77,9 +78,12 @@ impl State {
         let queued = self.topics.values().filter_map(unconsumed).min();
         [queued, self.delayed.lowest(), self.halves.lowest()].into_iter().flatten().min()
     }
-}
 
-impl State {
+    /// The first topic by name with a message that is unconsumed, as in [`Self::unconsumed_from`].
+    pub fn unconsumed_topic(&self) -> Option<&TopicName> {
+        self.topics.iter().filter(|(_, topic)| unconsumed(topic).is_some()).map(|(name, _)| name).min()
+    }
+
     /// The lowest batch that holds a message of the topic that this consumer group has not consumed.
     pub fn unconsumed_by(&self, group: &str, topic: &str) -> Option<LogIndex> {
         let (group, topic) = (self.groups.get(group)?, self.topics.get(topic)?);

@@ -4,6 +4,7 @@
 //! Any broker accepts any call. The leader of the metadata group changes metadata. Calls about one broker group are
 //! forwarded to its leader. Answers about topics and consumer groups combine those of all broker groups.
 
+mod backlog;
 mod consumer_groups;
 pub(crate) mod convert;
 mod dead_letters;

@@ -10,8 +10,8 @@ use mainstay_record::{GroupId, majority};
 use super::auth;
 use super::file::{self, File};
 use super::{
-    BrokerGroup, Config, ConsumerGroups, Flush, Limits, Listen, MEMBER_VARIABLE, Replication,
-    ReplicationMode, Retention, Storage, TlsFiles, Tokens, Topics,
+    BrokerGroup, Config, ConsumerGroups, Flush, InternalCertificate, Limits, Listen, MEMBER_VARIABLE,
+    Replication, ReplicationMode, Retention, Storage, TlsFiles, Tokens, Topics,
 };
 use crate::memory::{MIN_BUDGET, default_budget};
 
@@ -65,7 +65,7 @@ pub(super) fn check(file: File, fallback_member: Option<String>) -> Result<Confi
         return Err(ConfigError::invalid("initial_groups", problem));
     }
     let listen = listen(&file.listen)?;
-    let secret = secret(file.internal.secret_file.as_deref(), listen.internal)?;
+    let secret = secret(&file.internal, listen.internal)?;
     Ok(Config {
         cluster: file.cluster,
         group,
@@ -79,6 +79,7 @@ pub(super) fn check(file: File, fallback_member: Option<String>) -> Result<Confi
         consumer_groups: consumer_groups(&file.consumer_groups)?,
         limits: limits(&file.limits)?,
         secret,
+        certificate: file.internal.tls_dir.as_deref().map(InternalCertificate::load).transpose()?,
         tls: file.tls.map(|tls| TlsFiles { cert_file: tls.cert_file, key_file: tls.key_file }),
         auth: auth::check(&file.auth)?,
         groups,
@@ -262,13 +263,14 @@ fn limits(file: &file::Limits) -> Result<Limits, ConfigError> {
     Ok(Limits { max_delay: file.max_delay.0, memory })
 }
 
-fn secret(path: Option<&Path>, internal: SocketAddr) -> Result<Option<Tokens>, ConfigError> {
-    match path {
+fn secret(file: &file::Internal, internal: SocketAddr) -> Result<Option<Tokens>, ConfigError> {
+    match &file.secret_file {
         Some(path) => Tokens::load(path).map(Some),
-        None if internal.ip().is_loopback() => Ok(None),
+        None if file.tls_dir.is_some() || internal.ip().is_loopback() => Ok(None),
         None => {
-            let problem =
-                format!("is required, since listen.internal ({internal}) is not a loopback address");
+            let problem = format!(
+                "is required without internal.tls_dir, since listen.internal ({internal}) is not a loopback address"
+            );
             Err(ConfigError::invalid("internal.secret_file", problem))
         }
     }

@@ -193,8 +193,9 @@ impl Default for Limits {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Internal {
-    /// File with the secret that every call on the internal port must carry. Without one the internal port may only
-    /// listen on a loopback address.
+    /// Folder with `tls.crt`, `tls.key` and `ca.crt`, for mutual TLS.
+    pub(super) tls_dir: Option<PathBuf>,
+    /// File with the token for callers without a certificate.
     pub(super) secret_file: Option<PathBuf>,
 }
 

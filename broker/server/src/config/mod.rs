@@ -6,6 +6,7 @@
 
 mod administrator;
 mod auth;
+mod certificate;
 mod check;
 mod file;
 mod tokens;
@@ -15,6 +16,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mainstay_proto::tls::CurrentCertificate;
 use mainstay_record::GroupId;
 use serde::Deserialize;
 
@@ -22,6 +24,7 @@ use crate::memory::default_budget;
 
 pub use administrator::{Administrator, CurrentAdministrator};
 pub use auth::{Auth, ClientDates};
+pub use certificate::InternalCertificate;
 pub use check::ConfigError;
 pub(crate) use check::check_addresses;
 pub use tokens::Tokens;
@@ -49,8 +52,9 @@ pub struct Config {
     pub topics: Topics,
     pub consumer_groups: ConsumerGroups,
     pub limits: Limits,
-    /// The tokens of the internal port. `None` only where it listens on a loopback address.
+    /// The tokens of the internal port. It needs them or a certificate, unless it listens on a loopback address.
     pub secret: Option<Tokens>,
+    pub certificate: Option<InternalCertificate>,
     pub tls: Option<TlsFiles>,
     /// `None` when clients need no credentials.
     pub auth: Option<Auth>,
@@ -225,6 +229,7 @@ impl Config {
             },
             limits: Limits { max_delay: DEFAULT_MAX_DELAY, memory: default_budget() },
             secret: None,
+            certificate: None,
             tls: None,
             auth: None,
             groups: vec![BrokerGroup {
@@ -252,6 +257,11 @@ impl Config {
                 member.address = internal.to_string();
             }
         }
+    }
+
+    /// The certificate for new connections to and from the internal port, if there is one.
+    pub(crate) fn current_certificate(&self) -> CurrentCertificate {
+        self.certificate.as_ref().map(|certificate| certificate.current.clone()).unwrap_or_default()
     }
 
     /// The broker group of this broker.

@@ -19,7 +19,7 @@ use crate::config::{Config, FlushType, ReplicationMode};
 use crate::memory::Budget;
 use crate::metrics::GroupMetrics;
 use crate::peers::replication::{Directory, Outbox, TransferSender};
-use crate::peers::{AddressBook, Bearer, ClusterAddresses};
+use crate::peers::{AddressBook, ClusterAddresses, Credentials};
 
 /// The parts of a running replica that the broker's services use.
 pub(crate) struct RunningReplica {
@@ -46,7 +46,7 @@ pub(crate) fn open(
     let (inputs, queue) = Inputs::new();
     let outbox = Outbox::new(budget.window);
     let (publisher, addresses) = watch::channel(Arc::new(ClusterAddresses::configured(config)));
-    let sender = TransferSender::new(addresses, Bearer::new(config.secret.as_ref()));
+    let sender = TransferSender::new(addresses, Credentials::of(config));
     let directory = Arc::<Directory>::default();
     let host = |node: NodeId| {
         directory.add_own(&config.member, node);

@@ -1,4 +1,4 @@
-//! A client connection for the HTTP server, with or without TLS.
+//! A connection for the HTTP server, with or without TLS.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

@@ -1,8 +1,6 @@
-//! The port for clients: gRPC over TLS and over plaintext on the same address. The first byte of a connection shows
-//! which one it is.
-//!
-//! Each connection has a task of its own, so that one that is silent or fails its handshake does not affect others.
+//! The port for clients: gRPC over TLS and over plaintext on the same address.
 
+mod accept;
 mod certificate;
 mod connection;
 mod tls;
@@ -14,32 +12,22 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
-use tokio_stream::wrappers::ReceiverStream;
+use futures::StreamExt;
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use self::certificate::Certificate;
 use crate::memory::{Budget, MemoryLimitLayer};
 use crate::spans;
 
+pub(crate) use accept::accept;
 pub(crate) use connection::ConnectionHandle;
 pub use connection::{Connection, PeerInfo};
 pub use tls::{TlsError, TlsSource};
 
-/// First byte of a TLS handshake.
-const TLS_HANDSHAKE: u8 = 0x16;
-/// Time for a new connection to send its first byte and complete its handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of accepted connections that may wait for the HTTP server.
-const ACCEPTED_AHEAD: usize = 64;
-/// Pause after `accept` has failed, for example because of too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Time for open calls to finish when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -111,9 +99,10 @@ impl ClientPort {
         budget: Budget,
         stop: CancellationToken,
     ) -> Result<(), tonic::transport::Error> {
-        let (connections, incoming) = mpsc::channel(ACCEPTED_AHEAD);
-        tokio::spawn(Arc::clone(&self.certificate).reload_on_change(stop.clone()));
-        let accepting = tokio::spawn(accept(self, connections, stop.clone()));
+        let Self { listener, certificate, open } = self;
+        tokio::spawn(Arc::clone(&certificate).reload_on_change(stop.clone()));
+        let incoming = accept(listener, move |stream| certificate.acceptor().accept(stream), stop.clone())
+            .map(move |connection| io::Result::Ok(connection.counted(&open)));
         let server = Server::builder()
             .trace_fn(spans::of_call)
             .initial_stream_window_size(STREAM_WINDOW)
@@ -126,76 +115,19 @@ impl ClientPort {
             .layer(MemoryLimitLayer::new(budget))
             .add_routes(routes);
         let stopping = stop.clone();
-        let serving = server.serve_with_incoming_shutdown(ReceiverStream::new(incoming), async move {
-            stop.cancelled().await
-        });
+        let serving = server.serve_with_incoming_shutdown(incoming, async move { stop.cancelled().await });
         tokio::pin!(serving);
-        let outcome = tokio::select! {
+        tokio::select! {
             outcome = &mut serving => outcome,
             () = drain_timeout(stopping) => {
                 warn!("calls were still open {} s after the stop", DRAIN_TIMEOUT.as_secs());
                 Ok(())
             }
-        };
-        accepting.abort();
-        outcome
+        }
     }
 }
 
 async fn drain_timeout(stop: CancellationToken) {
     stop.cancelled().await;
     tokio::time::sleep(DRAIN_TIMEOUT).await;
-}
-
-async fn accept(
-    port: ClientPort,
-    connections: mpsc::Sender<io::Result<Connection>>,
-    stop: CancellationToken,
-) {
-    loop {
-        let accepted = tokio::select! {
-            accepted = port.listener.accept() => accepted,
-            () = stop.cancelled() => return,
-        };
-        match accepted {
-            Ok((stream, peer)) => {
-                let (tls, counted) = (port.certificate.acceptor(), port.open_connections());
-                tokio::spawn(open(stream, peer, tls, counted, connections.clone()));
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept a client connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-/// Completes the handshake of a connection and gives it to the HTTP server.
-async fn open(
-    stream: TcpStream,
-    peer: SocketAddr,
-    tls: TlsAcceptor,
-    counted: Arc<AtomicUsize>,
-    connections: mpsc::Sender<io::Result<Connection>>,
-) {
-    match timeout(HANDSHAKE_TIMEOUT, handshake(stream, peer, tls)).await {
-        Ok(Ok(Some(connection))) => drop(connections.send(Ok(connection.counted(&counted))).await),
-        Ok(Ok(None)) => {}
-        Ok(Err(error)) => debug!(%peer, %error, "handshake with a client failed"),
-        Err(_) => debug!(%peer, "handshake with a client timed out"),
-    }
-}
-
-/// Returns `None` for a connection that was closed without sending a byte, as port probes do.
-async fn handshake(stream: TcpStream, peer: SocketAddr, tls: TlsAcceptor) -> io::Result<Option<Connection>> {
-    stream.set_nodelay(true)?;
-    let mut first = [0; 1];
-    if stream.peek(&mut first).await? == 0 {
-        return Ok(None);
-    }
-    Ok(Some(if first[0] == TLS_HANDSHAKE {
-        Connection::tls(tls.accept(stream).await?, peer)
-    } else {
-        Connection::plain(stream, peer)
-    }))
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use mainstay_proto::control::{GroupAddresses, SetAddressesRequest};
+use mainstay_proto::control::{Departure, GroupAddresses, SetAddressesRequest};
 use mainstay_record::GroupId;
 use mainstay_storage::{FileSystem, StateError, StateFile};
 use parking_lot::Mutex;
@@ -25,6 +25,8 @@ pub(crate) struct ClusterAddresses {
     pub(crate) revision: String,
     /// Every broker group, in the order of their ids.
     pub(crate) groups: Vec<BrokerGroup>,
+    /// Only the last group can leave.
+    departure_of_last: Departure,
 }
 
 /// Watches the current addresses.
@@ -35,6 +37,8 @@ pub(crate) type AddressWatch = watch::Receiver<Arc<ClusterAddresses>>;
 pub(crate) enum AddressError {
     #[error("groups: has {given} broker groups, but the cluster was created with {initial}")]
     TooFewGroups { given: usize, initial: u32 },
+    #[error("groups[{0}].departure: only the last group can leave, and only if it was added later")]
+    CannotLeave(usize),
     #[error("groups[{group}].members: does not contain this broker, '{member}'")]
     NotListed { group: GroupId, member: String },
     #[error("they are from another place: this broker has the address {configured}, not {stored}")]
@@ -47,7 +51,7 @@ pub(crate) enum AddressError {
 
 impl ClusterAddresses {
     pub(crate) fn configured(config: &Config) -> Self {
-        Self { revision: String::new(), groups: config.groups.clone() }
+        Self { revision: String::new(), groups: config.groups.clone(), departure_of_last: Departure::Staying }
     }
 
     fn requested(request: SetAddressesRequest, config: &Config) -> Result<Self, AddressError> {
@@ -56,6 +60,11 @@ impl ClusterAddresses {
         if given < initial as usize {
             return Err(AddressError::TooFewGroups { given, initial });
         }
+        let leaving = request.groups.iter().position(|group| group.departure() != Departure::Staying);
+        if let Some(group) = leaving.filter(|group| group + 1 < given || *group < initial as usize) {
+            return Err(AddressError::CannotLeave(group));
+        }
+        let departure_of_last = request.groups.last().map(GroupAddresses::departure).unwrap_or_default();
         let groups: Vec<_> = (0..).map(GroupId).zip(request.groups).map(broker_group).collect();
         check_addresses(&groups)?;
         let is_own = |group: &BrokerGroup| {
@@ -64,7 +73,7 @@ impl ClusterAddresses {
         if !groups.iter().any(is_own) {
             return Err(AddressError::NotListed { group: config.group, member: config.member.clone() });
         }
-        Ok(Self { revision, groups })
+        Ok(Self { revision, groups, departure_of_last })
     }
 
     /// As [`Self::requested`], for addresses from the data folder.
@@ -81,6 +90,19 @@ impl ClusterAddresses {
 
     pub(crate) fn group(&self, id: GroupId) -> Option<&BrokerGroup> {
         self.groups.get(id.0 as usize)
+    }
+
+    /// Whether this group takes no new messages.
+    pub(crate) fn is_leaving(&self, id: GroupId) -> bool {
+        self.departure_of_last != Departure::Staying && id.0 as usize + 1 == self.groups.len()
+    }
+
+    /// The groups that routes name.
+    pub(crate) fn routed(&self) -> &[BrokerGroup] {
+        match self.groups.split_last() {
+            Some((_, others)) if self.departure_of_last == Departure::Unrouted => others,
+            _ => &self.groups,
+        }
     }
 
     /// Host and port of a broker's internal port.
@@ -179,7 +201,13 @@ mod tests {
             address: (*address).to_owned(),
         };
         let members = members.iter().map(broker).collect();
-        SetAddressesRequest { groups: vec![GroupAddresses { address: "group:8081".to_owned(), members }] }
+        SetAddressesRequest {
+            groups: vec![GroupAddresses {
+                address: "group:8081".to_owned(),
+                members,
+                ..GroupAddresses::default()
+            }],
+        }
     }
 
     fn open(config: &Arc<Config>, fs: &MemFileSystem) -> AddressBook {

@@ -1,35 +1,47 @@
-//! Channels to the internal port of other brokers. Every call carries the tokens that this broker knows.
+//! Channels to the internal port of other brokers, with the credentials of this broker.
 
 use std::time::Duration;
 
+use mainstay_proto::dialer::{Dialer, Fallback};
+use mainstay_proto::tls::CurrentCertificate;
 use mainstay_proto::token;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use crate::config::Tokens;
+use crate::config::{Config, Tokens};
 
 /// A channel to the internal port of another broker.
-pub type PeerChannel = InterceptedService<Channel, Bearer>;
+pub type PeerChannel = InterceptedService<Channel, Credentials>;
 
 /// With these windows, it takes 256 consumers that stop reading to block the others that use the same broker.
 const MESSAGES_STREAM_WINDOW: u32 = 64 << 10;
 const MESSAGES_CONNECTION_WINDOW: u32 = 16 << 20;
 
-/// Adds the current tokens of this broker to every call.
-#[derive(Debug, Clone)]
-pub struct Bearer(Option<Tokens>);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Bearer {
-    pub(crate) fn new(tokens: Option<&Tokens>) -> Self {
-        Self(tokens.cloned())
+/// The current certificate and tokens of this broker. It has both only while its cluster changes from one to the other.
+#[derive(Debug, Clone, Default)]
+pub struct Credentials {
+    pub(crate) certificate: CurrentCertificate,
+    pub(crate) tokens: Option<Tokens>,
+}
+
+impl Credentials {
+    pub(crate) fn of(config: &Config) -> Self {
+        Self { certificate: config.current_certificate(), tokens: config.secret.clone() }
+    }
+
+    fn dialer(&self) -> Dialer {
+        let fallback = if self.tokens.is_some() { Fallback::Plaintext } else { Fallback::None };
+        Dialer { certificate: self.certificate.clone(), fallback, timeout: CONNECT_TIMEOUT }
     }
 }
 
-impl Interceptor for Bearer {
+impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(tokens) = &self.0 {
+        if let Some(tokens) = &self.tokens {
             token::attach(&tokens.all(), request.metadata_mut());
         }
         Ok(request)
@@ -45,26 +57,33 @@ pub(super) struct BrokerChannels {
 }
 
 impl BrokerChannels {
-    pub(super) fn new(address: &str, bearer: &Bearer) -> Result<Self, tonic::transport::Error> {
+    pub(super) fn new(address: &str, credentials: &Credentials) -> Result<Self, tonic::transport::Error> {
         let messages = endpoint(address)?
             .initial_stream_window_size(MESSAGES_STREAM_WINDOW)
             .initial_connection_window_size(MESSAGES_CONNECTION_WINDOW);
-        Ok(Self {
-            calls: InterceptedService::new(endpoint(address)?.connect_lazy(), bearer.clone()),
-            messages: InterceptedService::new(messages.connect_lazy(), bearer.clone()),
-        })
+        let channel = |endpoint: Endpoint| {
+            InterceptedService::new(
+                endpoint.connect_with_connector_lazy(credentials.dialer()),
+                credentials.clone(),
+            )
+        };
+        Ok(Self { calls: channel(endpoint(address)?), messages: channel(messages) })
     }
 }
 
 /// Opens a new connection.
-pub(crate) async fn connect(address: &str, bearer: Bearer) -> Result<PeerChannel, tonic::transport::Error> {
-    Ok(InterceptedService::new(endpoint(address)?.connect().await?, bearer))
+pub(crate) async fn connect(
+    address: &str,
+    credentials: Credentials,
+) -> Result<PeerChannel, tonic::transport::Error> {
+    Ok(InterceptedService::new(
+        endpoint(address)?.connect_with_connector(credentials.dialer()).await?,
+        credentials,
+    ))
 }
 
 fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
-        .connect_timeout(Duration::from_secs(2))
-        .tcp_nodelay(true)
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
         .http2_keep_alive_interval(Duration::from_secs(2))

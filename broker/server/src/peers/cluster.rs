@@ -12,7 +12,7 @@ use mainstay_proto::control::{Role, StatusRequest};
 use mainstay_record::GroupId;
 use parking_lot::Mutex;
 
-use super::channel::{Bearer, BrokerChannels, PeerChannel};
+use super::channel::{BrokerChannels, Credentials, PeerChannel};
 use super::{AddressWatch, ClusterAddresses, clients};
 use crate::config::Config;
 use crate::host::{self, GroupHandle};
@@ -49,7 +49,7 @@ pub struct Cluster {
 struct Inner {
     config: Arc<Config>,
     addresses: AddressWatch,
-    bearer: Bearer,
+    credentials: Credentials,
     /// By member name, with the address that they lead to.
     channels: Mutex<BTreeMap<String, (String, BrokerChannels)>>,
     own: GroupHandle,
@@ -114,9 +114,9 @@ impl Drop for LeaderConnection {
 
 impl Cluster {
     pub(crate) fn new(config: Arc<Config>, addresses: AddressWatch, own: GroupHandle) -> Self {
-        let bearer = Bearer::new(config.secret.as_ref());
+        let credentials = Credentials::of(&config);
         let (channels, leaders) = (Mutex::default(), LeaderCache::default());
-        Self { inner: Arc::new(Inner { config, addresses, bearer, channels, own, leaders }) }
+        Self { inner: Arc::new(Inner { config, addresses, credentials, channels, own, leaders }) }
     }
 
     /// The current addresses of all brokers.
@@ -138,7 +138,7 @@ impl Cluster {
             return Some(known.clone());
         }
         // Every address was checked, so this cannot fail.
-        let new = BrokerChannels::new(address, &self.inner.bearer).ok()?;
+        let new = BrokerChannels::new(address, &self.inner.credentials).ok()?;
         channels.retain(|name, _| addresses.of_member(name).is_some());
         channels.insert(name.to_owned(), (address.to_owned(), new.clone()));
         Some(new)
@@ -202,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn the_cached_leader_is_dropped_after_a_call_without_an_answer() {
         let (leaders, group) = (LeaderCache::default(), GroupId(1));
-        let channels = BrokerChannels::new("127.0.0.1:1", &Bearer::new(None)).unwrap();
+        let channels = BrokerChannels::new("127.0.0.1:1", &Credentials::default()).unwrap();
         let connection = || LeaderConnection {
             channels: channels.clone(),
             group,

@@ -8,5 +8,5 @@ pub(crate) mod replication;
 
 pub(crate) use addresses::{AddressBook, AddressWatch, ClusterAddresses};
 pub(crate) use channel::connect;
-pub use channel::{Bearer, PeerChannel};
+pub use channel::{Credentials, PeerChannel};
 pub use cluster::{Cluster, LeaderConnection};

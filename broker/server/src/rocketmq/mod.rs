@@ -145,6 +145,13 @@ impl ClientApi {
         addresses.group(self.inner.config.group).map(|group| group.address.clone()).unwrap_or_default()
     }
 
+    /// Whether this broker group takes no new messages.
+    fn is_leaving(&self) -> bool {
+        let own = self.inner.config.group;
+        // Most sends need no look at the addresses.
+        own.0 >= self.inner.config.initial_groups() && self.inner.cluster.addresses().is_leaving(own)
+    }
+
     fn knows_group(&self, group: GroupId) -> bool {
         self.inner.cluster.addresses().group(group).is_some()
     }

@@ -37,7 +37,7 @@ impl ClientApi {
         }
         let name = request.topic.clone().unwrap_or_default();
         let (config, addresses) = (&self.inner.config, self.inner.cluster.addresses());
-        let message_queues = queues(config, &addresses.groups, &topic, &name, request.endpoints.as_ref());
+        let message_queues = queues(config, addresses.routed(), &topic, &name, request.endpoints.as_ref());
         Ok(QueryRouteResponse { status: Some(ok()), message_queues })
     }
 
@@ -51,7 +51,7 @@ impl ClientApi {
         let topic = self.inner.catalog.topic(request.topic.as_ref(), caller.deadline()).await?;
         let name = request.topic.clone().unwrap_or_default();
         let (config, addresses) = (&self.inner.config, self.inner.cluster.addresses());
-        let assignments = assignments(config, &addresses.groups, &topic, &name, request.endpoints.as_ref());
+        let assignments = assignments(config, addresses.routed(), &topic, &name, request.endpoints.as_ref());
         Ok(QueryAssignmentResponse { status: Some(ok()), assignments })
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use futures::future::BoxFuture;
 use mainstay_messaging::{Command, MessageKind, Outcome, Publish, PublishTarget, QueueId, Topic};
 use mainstay_proto::rocketmq::{
     Code, Message, MessageType, Resource, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
@@ -35,11 +36,31 @@ struct SendCall<'a> {
     deadline: Instant,
 }
 
+impl SendCall<'_> {
+    /// Sends the messages to a broker group that stays. None of them has a message group, because those are never in a
+    /// broker group that can leave.
+    fn redirect(&self) -> BoxFuture<'_, Result<SendMessageResponse, LocalError>> {
+        Box::pin(async move {
+            let topic = self.api.inner.catalog.topic(self.topic, self.deadline).await?;
+            let target = self.api.next_initial_group(&topic);
+            self.api.send_to(target, self.caller, self.request, self.topic, self.deadline).await.map_err(
+                |error| match error {
+                    CallError::Refused(refusal) => LocalError::Refused(refusal),
+                    CallError::NotLeader => LocalError::NotLeader,
+                },
+            )
+        })
+    }
+}
+
 impl LeaderCall for SendCall<'_> {
     type Answer = SendMessageResponse;
     const IDEMPOTENT: bool = false;
 
     async fn local(&self) -> Result<SendMessageResponse, LocalError> {
+        if self.api.is_leaving() {
+            return self.redirect().await;
+        }
         self.api.send_locally(self.caller, self.topic, &self.request.messages, self.deadline).await
     }
 
@@ -145,17 +166,19 @@ impl ClientApi {
             return Ok(vec![own]);
         }
         let topic = self.inner.catalog.topic(topic, deadline).await?;
-        let any = if topic.queues_in(own, initial) > 0 {
-            own
-        } else {
-            // Topics with fewer queues than broker groups have them in the first groups.
-            GroupId(self.inner.round_robin.advance(topic.name.as_str(), 1) % topic.queues.get().min(initial))
-        };
+        let any = if topic.queues_in(own, initial) > 0 { own } else { self.next_initial_group(&topic) };
         let target = |message: &Message| match message_group(message) {
             Some(message_group) => topic.queue_for(message_group, initial).0,
             None => any,
         };
         Ok(messages.iter().map(target).collect())
+    }
+
+    /// Takes turns among the broker groups that the cluster was created with. A topic with fewer queues has them in the
+    /// first ones.
+    fn next_initial_group(&self, topic: &Topic) -> GroupId {
+        let groups = topic.queues.get().min(self.inner.config.initial_groups());
+        GroupId(self.inner.round_robin.advance(topic.name.as_str(), 1) % groups)
     }
 
     async fn send_locally(

@@ -14,6 +14,7 @@ mod filters;
 mod leadership_transfer;
 mod membership;
 mod metadata;
+mod mutual_tls;
 #[cfg(feature = "opentelemetry")]
 mod opentelemetry;
 mod operator_orders;

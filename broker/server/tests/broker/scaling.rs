@@ -38,7 +38,8 @@ async fn set_addresses(group: &Group, node: usize, members: usize) -> OrderRespo
         address: group.network.address(node, other).unwrap_or_else(|| "127.0.0.1:1".to_owned()),
     };
     let members = (0..members).map(broker).collect();
-    let groups = vec![GroupAddresses { address: "orders.test:8081".to_owned(), members }];
+    let groups =
+        vec![GroupAddresses { address: "orders.test:8081".to_owned(), members, ..GroupAddresses::default() }];
     group.control(node).await.set_addresses(SetAddressesRequest { groups }).await.unwrap().into_inner()
 }
 

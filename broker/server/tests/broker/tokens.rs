@@ -103,7 +103,7 @@ async fn a_restarted_broker_with_a_new_token_is_accepted_once_the_others_have_he
     group.start_node(restarted).await;
     until("it reports that it is refused", async || {
         let problem = status(&group, restarted, &[NEW]).await?.problem;
-        problem.contains("token is refused by node-").then_some(())
+        problem.contains("credentials are refused by node-").then_some(())
     })
     .await;
     send(&group.handle(leader), "kept").await;

@@ -5,9 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use nix::mount::{MsFlags, mount};
 use serde_json::{Value, json};
 
 use super::layout::Node;
+
+/// Every node of a local cluster also has some volumes of this class. The StorageClass itself does not exist.
+pub const SECOND_STORAGE_CLASS: &str = "second";
+/// The same for the first node only, with volumes that can become full.
+pub const SMALL_STORAGE_CLASS: &str = "small";
+/// The number of such volumes.
+const EXTRA_VOLUMES: usize = 3;
 
 /// The manifests of the StorageClass and the volumes, as one list.
 pub(super) fn manifests(nodes: &[Node], per_node: usize, size: &str) -> Result<String> {
@@ -24,16 +32,34 @@ pub(super) fn manifests(nodes: &[Node], per_node: usize, size: &str) -> Result<S
         "volumeBindingMode": "WaitForFirstConsumer",
     })];
     for node in nodes {
-        for number in 1..=per_node {
+        for number in 1..=per_node + EXTRA_VOLUMES {
             let folder = node.volume(number);
             fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-            items.push(volume(&node.name(), number, &folder, size));
+            let class = if number <= per_node { "local" } else { SECOND_STORAGE_CLASS };
+            items.push(volume(&node.name(), number, &folder, size, class));
         }
+    }
+    if let Some(node) = nodes.first() {
+        items.extend(small_volumes(node, per_node + EXTRA_VOLUMES + 1)?);
     }
     Ok(serde_json::to_string(&json!({"apiVersion": "v1", "kind": "List", "items": items}))?)
 }
 
-fn volume(node: &str, number: usize, folder: &Path, size: &str) -> Value {
+/// Volumes with numbers from `first` on, which share a small file system.
+fn small_volumes(node: &Node, first: usize) -> Result<Vec<Value>> {
+    let shared = node.path("small-volumes");
+    fs::create_dir_all(&shared).with_context(|| format!("create {}", shared.display()))?;
+    mount(Some("tmpfs"), &shared, Some("tmpfs"), MsFlags::empty(), Some("size=192m"))
+        .with_context(|| format!("mount {}", shared.display()))?;
+    let small = |number: usize| {
+        let folder = shared.join(number.to_string());
+        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
+        Ok(volume(&node.name(), number, &folder, "64Mi", SMALL_STORAGE_CLASS))
+    };
+    (first..first + EXTRA_VOLUMES).map(small).collect()
+}
+
+fn volume(node: &str, number: usize, folder: &Path, size: &str, class: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -42,7 +68,7 @@ fn volume(node: &str, number: usize, folder: &Path, size: &str) -> Value {
             "capacity": {"storage": size},
             "accessModes": ["ReadWriteOnce"],
             "persistentVolumeReclaimPolicy": "Retain",
-            "storageClassName": "local",
+            "storageClassName": class,
             "volumeMode": "Filesystem",
             "local": {"path": folder},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{

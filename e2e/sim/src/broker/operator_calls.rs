@@ -209,6 +209,7 @@ fn report(status: &Status, group: &GroupView, tails: &[QuarantineFile]) -> opera
             Mode::Sync { .. } => SpecMode::Sync,
             Mode::Raft => SpecMode::Raft,
         }),
+        certificate_revision: None,
         addresses_revision: None,
         write_quorum: view.map_or(0, |view| view.membership.write_quorum()),
         voters: members(MemberKind::Voter),

@@ -44,6 +44,10 @@ pub struct Statistics {
     pub membership_changes: u64,
     /// Completed changes of the replication mode.
     pub mode_changes: u64,
+    /// Specs with fewer replicas that were in force when the next spec came.
+    pub scale_downs: u64,
+    /// Calls of operators whose credentials a broker has refused.
+    pub refused_calls: u64,
     /// Forced memberships that an operator has sent to a broker.
     pub forced_memberships: u64,
     /// Delayed messages that were released into their queues.
@@ -98,6 +102,8 @@ impl Statistics {
         self.replaced_volumes += other.replaced_volumes;
         self.membership_changes += other.membership_changes;
         self.mode_changes += other.mode_changes;
+        self.scale_downs += other.scale_downs;
+        self.refused_calls += other.refused_calls;
         self.forced_memberships += other.forced_memberships;
         self.released += other.released;
         self.recalled += other.recalled;

@@ -123,6 +123,7 @@ impl Plan {
             if plan.may_change_mode() && separate.chance(300) {
                 plan.faults.push(Fault::ChangeMode);
             }
+            plan.draw_operations(&mut separate);
         }
         match bug {
             Some(Bug::KeepDeletedTopics) => plan.add_group(),
@@ -190,6 +191,20 @@ impl Plan {
             self.max_lost_disks = 1;
         } else if !needs_all {
             self.faults.push(Fault::ChangeMembers);
+        }
+    }
+
+    /// Adds scaling and refused credentials to some plans. A smaller group survives no loss of data and no wrong clock, and
+    /// nobody else may change its members or its mode.
+    fn draw_operations(&mut self, rng: &mut Rng) {
+        use Fault::{ChangeMembers, ChangeMode, ClockJump, Damage, LoseLog, LoseVolume, PowerCutUnsynced};
+        let conflicts = [ChangeMembers, ChangeMode, ClockJump, Damage, LoseLog, LoseVolume, PowerCutUnsynced];
+        let may_scale = self.members() > 2 && !self.faults.iter().any(|fault| conflicts.contains(fault));
+        if may_scale && rng.chance(600) {
+            self.faults.extend([Fault::Scale; 3]);
+        }
+        if self.members() > 1 && rng.chance(150) {
+            self.faults.push(Fault::RefuseOperator);
         }
     }
 

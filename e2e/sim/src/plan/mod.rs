@@ -71,6 +71,10 @@ pub(crate) enum Fault {
     ChangeMembers,
     /// Somebody applies a spec with another replication mode.
     ChangeMode,
+    /// Somebody applies a spec with another number of replicas. The pods that leave keep running.
+    Scale,
+    /// A broker refuses the credentials of the operators for a while.
+    RefuseOperator,
 }
 
 /// The configuration of a group, its clients, and the world.

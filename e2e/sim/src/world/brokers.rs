@@ -263,6 +263,14 @@ impl World {
         }
     }
 
+    pub(super) fn handle_control(&mut self, node: usize, call: RequestId, request: BrokerRequest) {
+        if self.now < self.machines[node].refuses_until {
+            self.oracle.statistics.refused_calls += 1;
+            return self.control_reply(node, call, Err(CallError::Unauthenticated));
+        }
+        self.input(node, Input::Control { call, request });
+    }
+
     fn control_reply(&mut self, node: usize, call: RequestId, answer: Result<Answer, CallError>) {
         let Some((operator, incarnation, _)) = self.pending_calls.remove(&call) else { return };
         if let Some(delay) = self.network.call(endpoint(node), Endpoint::Operator(operator), &mut self.rng) {

@@ -131,6 +131,10 @@ impl World {
             Fault::LoseVolume => self.lose_volume(),
             Fault::ChangeMembers => self.change_members(),
             Fault::ChangeMode => self.change_mode(),
+            Fault::Scale => self.scale(),
+            Fault::RefuseOperator => {
+                self.machines[victim].refuses_until = self.now + self.rng.between(1, 15) * SECOND;
+            }
             Fault::ClockJump => {
                 let jump = self.rng.between(0, 2 * HOUR_MS) as i64 - HOUR_MS as i64;
                 let jump = jump.signum() * jump.abs().max(MIN_JUMP_MS);

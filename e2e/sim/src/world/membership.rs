@@ -1,5 +1,5 @@
 //! The members of the group: the operator replaces lost replicas, and an administrator removes and adds members. The
-//! operator also changes the mode when the spec does.
+//! operator also changes the mode and the number of members when the spec does.
 
 use mainstay_consensus::{Membership, Mode};
 use mainstay_crds::cluster::Mode as SpecMode;
@@ -8,6 +8,7 @@ use mainstay_operator::group::host::BrokerRequest;
 use mainstay_record::NodeId;
 
 use super::{World, new_disk};
+use crate::api::spec_mode;
 use crate::broker::{Broker, Input};
 use crate::machine::Machine;
 use crate::plan::Kind;
@@ -86,6 +87,26 @@ impl World {
         self.change_spec(|spec| {
             spec.mode = mode;
             spec.min_in_sync = (mode == SpecMode::Sync).then_some(majority as i32);
+        });
+    }
+
+    /// Somebody applies a spec with any number of replicas that fits the mode.
+    pub(super) fn scale(&mut self) {
+        let fits = |replicas: &usize| self.plan.kind != Kind::Raft || replicas % 2 == 1;
+        let sizes: Vec<usize> = (1..=self.plan.members()).filter(fits).collect();
+        let replicas = self.rng.pick(&sizes);
+        self.scale_to(replicas);
+    }
+
+    pub(super) fn scale_to(&mut self, replicas: usize) {
+        let has_shrunk =
+            self.settled_membership().is_some_and(|now| now.members().len() < self.plan.members());
+        self.oracle.statistics.scale_downs += u64::from(has_shrunk);
+        let (mode, write_quorum) = (spec_mode(self.plan.kind), self.plan.membership.write_quorum());
+        self.change_spec(|spec| {
+            spec.replicas = replicas as i32;
+            spec.mode = if replicas == 1 { SpecMode::None } else { mode };
+            spec.min_in_sync = (spec.mode == SpecMode::Sync).then_some(write_quorum.min(replicas) as i32);
         });
     }
 

@@ -275,7 +275,7 @@ impl World {
             SimEvent::Control { node, incarnation, from, call, request } => {
                 if self.machines[node].incarnation == incarnation {
                     self.pending_calls.insert(call, (from.0, from.1, node));
-                    self.input(node, Input::Control { call, request });
+                    self.handle_control(node, call, request);
                 }
             }
             SimEvent::MetadataWatch(watch) => self.answer_watch(watch),

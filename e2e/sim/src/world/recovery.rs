@@ -10,7 +10,7 @@ use super::{SimEvent, World};
 use crate::broker::Broker;
 use crate::client::Client;
 use crate::machine::Machine;
-use crate::plan::Kind;
+use crate::plan::{Fault, Kind};
 use crate::time::{MILLI, SECOND, Time};
 
 /// Longest time from the last fault until every topic accepts messages again.
@@ -151,7 +151,9 @@ impl World {
                 let what = format!("a replica does not become a member: {}", self.describe_state());
                 return self.oracle.violated("lost-replicas-replaced", what);
             }
-            self.add_members();
+            if !self.plan.faults.contains(&Fault::Scale) {
+                self.add_members();
+            }
             self.run_until(self.now + POLL_INTERVAL).await;
             self.note_joined();
         }
@@ -188,6 +190,9 @@ impl World {
         self.faults_ended = true;
         self.network.stop_faults();
         self.api.down = false;
+        if self.plan.faults.contains(&Fault::Scale) {
+            self.scale_to(self.plan.members());
+        }
         // Cancel a rolling restart that has not reached this pod yet.
         self.api.pods.iter_mut().for_each(|pod| pod.outdated = false);
         self.plan.sync_time = 2 * MILLI;
@@ -199,7 +204,7 @@ impl World {
             machine.disk.set_full(false);
             machine.clock.set_right();
             // A pause must end by itself, because postponed events must keep their order.
-            (machine.slow_until, machine.stuck_until) = (0, 0);
+            (machine.slow_until, machine.stuck_until, machine.refuses_until) = (0, 0, 0);
             self.end_fault(super::faults::FaultEnd::Grace { member: node });
             self.after(MILLI, SimEvent::Start { node });
         }

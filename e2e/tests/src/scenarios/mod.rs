@@ -2,16 +2,22 @@
 
 mod async_promotion;
 mod bad_specs;
+mod certificates;
+mod group_changes;
 mod leader_killed;
+mod maintenance;
 mod mode_changes;
-mod more_groups;
 mod operator_down;
+mod problems;
+mod repairs;
 mod rolling_restart;
 mod scaling;
 mod several_groups;
 mod sync_leader_cut_off;
 mod token_changed;
 mod two_operators;
+mod upgrade;
+mod volume_changes;
 mod volume_lost;
 
 use std::time::Duration;
@@ -24,7 +30,11 @@ use crate::traffic::Failover;
 use crate::world::World;
 
 /// Time limit to start a cluster, also on a machine that runs other tests.
-const ROLLOUT: Duration = Duration::from_secs(120);
+pub(crate) const ROLLOUT: Duration = Duration::from_secs(120);
+
+/// The usual cluster.
+const THREE_REPLICAS: &str = "  replicas: 3\n  storage: {size: 1Gi, whenDeleted: Delete}\n";
+const ONE_REPLICA: &str = "  replicas: 1\n  storage: {size: 1Gi, whenDeleted: Delete}\n";
 
 /// A failure, and what must hold in spite of it.
 #[derive(Debug, Clone, Copy)]
@@ -40,18 +50,25 @@ pub struct Scenario {
 pub(crate) enum Scope {
     /// Only its own namespace. It can run in parallel with others.
     Namespace,
+    /// The same, but others would disturb an exact measurement.
+    Measured,
     /// Nodes or the operator, and so all other scenarios.
     Cluster,
 }
 
 impl Scenario {
+    /// Whether it needs the images of the previous version, with the tag `previous`.
+    pub fn needs_previous_version(&self) -> bool {
+        self.name == upgrade::SCENARIO.name
+    }
+
     /// The namespace for the scenario's deployment.
     pub(crate) fn namespace(&self) -> String {
         namespace(self.name)
     }
 }
 
-fn namespace(name: &str) -> String {
+pub(crate) fn namespace(name: &str) -> String {
     format!("e2e-{}", name.replace('_', "-"))
 }
 
@@ -59,6 +76,8 @@ fn namespace(name: &str) -> String {
 #[must_use]
 pub fn all() -> &'static [Scenario] {
     &[
+        volume_changes::SCENARIO,
+        group_changes::SCENARIO,
         leader_killed::RAFT,
         leader_killed::SYNC,
         rolling_restart::SCENARIO,
@@ -69,7 +88,11 @@ pub fn all() -> &'static [Scenario] {
         scaling::SCENARIO,
         mode_changes::SCENARIO,
         several_groups::SCENARIO,
-        more_groups::SCENARIO,
+        certificates::SCENARIO,
+        repairs::SCENARIO,
+        problems::SCENARIO,
+        maintenance::SCENARIO,
+        upgrade::SCENARIO,
         token_changed::SCENARIO,
         bad_specs::SCENARIO,
         two_operators::SCENARIO,
@@ -78,21 +101,21 @@ pub fn all() -> &'static [Scenario] {
     ]
 }
 
-/// The scenarios of a short test run. The simulation covers the others, with all faults.
+/// The scenarios of a short test run. The others take minutes each, and nothing can run beside them.
 pub fn short() -> Vec<Scenario> {
-    let long = [mode_changes::SCENARIO.name, more_groups::SCENARIO.name];
+    let long = [maintenance::SCENARIO.name, upgrade::SCENARIO.name];
     all().iter().filter(|scenario| !long.contains(&scenario.name)).copied().collect()
 }
 
 /// A `BrokerCluster` manifest. `spec` is YAML, indented by two spaces.
-fn manifest(spec: &str) -> String {
+pub(crate) fn manifest(spec: &str) -> String {
     format!(
         "apiVersion: mainstay.dev/v1alpha1\nkind: BrokerCluster\nmetadata: {{name: orders}}\nspec:\n{spec}"
     )
 }
 
 /// Checks that there are no violations, and that enough messages were acknowledged to prove something.
-fn ensure_clean(report: &Report, at_least: u64) -> Result<()> {
+pub(crate) fn ensure_clean(report: &Report, at_least: u64) -> Result<()> {
     println!("{report}");
     ensure!(report.passed(), "the history checker found violations:\n{report}");
     ensure!(

@@ -1,7 +1,6 @@
 //! A changed setting replaces all pods, one after the other, while official clients of several languages send. Within
 //! half a minute, every pod has another address. Most clients do not ask DNS again before that.
 
-use std::collections::BTreeSet;
 use std::slice;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use mainstay_checker::{Moment, Options, longest_pause};
 
 use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
-use crate::deployment::{Deployment, text};
+use crate::deployment::Deployment;
 use crate::log::log;
 use crate::traffic::{Traffic, TrafficOptions};
 use crate::world::World;
@@ -26,7 +25,7 @@ const SPEC: &str = "  replicas: 3
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
 /// A change that restarts the brokers and does not affect the clients.
-const CHANGE: &str = r#"{"spec":{"config":{"limits.max_delay":"200h"}}}"#;
+const CHANGE: &str = r#"{"config":{"limits.max_delay":"200h"}}"#;
 /// The languages besides Python.
 const LANGUAGES: [&str; 3] = ["java", "node", "go"];
 /// The longest time that a client may be without an acknowledgement. A client that tries an address where nobody
@@ -34,7 +33,7 @@ const LANGUAGES: [&str; 3] = ["java", "node", "go"];
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
 fn run(world: &World) -> Result<()> {
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
+    let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
     let options = TrafficOptions { rate: Some(50), ..TrafficOptions::default() };
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
@@ -46,11 +45,9 @@ fn run(world: &World) -> Result<()> {
         )?;
     }
 
-    let before = pod_uids(&deployment)?;
-    let patch = ["patch", "brokercluster", "orders", "--type=merge", "--patch", CHANGE];
-    world.cluster().kubectl(&[&["--namespace", deployment.namespace()][..], &patch].concat())?;
-    let took = deployment.wait_ready(Duration::from_secs(240))?;
-    let after = pod_uids(&deployment)?;
+    let before = deployment.processes()?;
+    let took = deployment.change_spec(CHANGE, Duration::from_secs(240))?;
+    let after = deployment.processes()?;
     ensure!(before.len() == 3 && before.is_disjoint(&after), "not all pods were replaced");
     log(format_args!("all pods were replaced in {:.1} s", took.as_secs_f64()));
     traffic.wait_all_acknowledged_after(Moment::now(), Duration::from_secs(60))?;
@@ -69,10 +66,4 @@ fn run(world: &World) -> Result<()> {
     }
     ensure!(too_long.is_empty(), "clients were cut off: {}", too_long.join("; "));
     deployment.remove()
-}
-
-fn pod_uids(deployment: &Deployment<'_>) -> Result<BTreeSet<String>> {
-    let pods = deployment.get("pods")?;
-    let pods = pods["items"].as_array().context("kubectl lists no pods")?;
-    Ok(pods.iter().map(|pod| text(&pod["metadata"]["uid"])).collect())
 }

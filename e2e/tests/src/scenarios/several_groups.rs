@@ -1,5 +1,5 @@
 //! Two broker groups with one replica each. The queues of a topic are spread over both groups. A killed broker comes
-//! back with its messages.
+//! back with its messages, and so does a deleted cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(world: &World) -> Result<()> {
     let manifest = std::fs::read_to_string(world.repository().join("examples/single.yaml"))?;
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest, ROLLOUT)?;
+    let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest, ROLLOUT)?;
     let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
@@ -36,7 +36,22 @@ fn run(world: &World) -> Result<()> {
     ensure!(used == BTreeSet::from([0, 1]), "only the groups {used:?} have messages");
     let (report, _) = traffic.finish(&Options { leader_lost: vec![killed], ..Options::default() })?;
     ensure_clean(&report, 1000)?;
+    recreate(&mut deployment, &manifest)?;
+    ensure!(groups_in_use(&deployment, &options.topic, 8)? == used, "the new cluster lacks messages");
     deployment.remove()
+}
+
+/// Deletes the cluster and creates it again, at first without its second group.
+fn recreate(deployment: &mut Deployment<'_>, manifest: &str) -> Result<()> {
+    deployment.kubectl(&["delete", "brokerclusters", "--all"])?;
+    deployment.kubectl(&["wait", "--for=delete", "pods", "--all", "--timeout=60s"])?;
+    let file = deployment.world().results().join("one-group.yaml");
+    std::fs::write(&file, manifest.replace("groups: 2", "groups: 1"))?;
+    deployment.kubectl(&["apply", "--filename", &file.to_string_lossy()])?;
+    deployment.wait_problem("Ready", "ImmutableField", &["must be at least 2"])?;
+    deployment.change_spec(r#"{"groups": 2}"#, ROLLOUT)?;
+    deployment.fetch_credentials()?;
+    deployment.wait_healthy(ROLLOUT).map(drop)
 }
 
 /// Broker groups that have messages of the topic, which has so many queues.

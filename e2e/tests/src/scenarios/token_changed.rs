@@ -22,14 +22,12 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const SPEC: &str = "  replicas: 3
   replication: {mode: Async}
+  internal: {authentication: Token}
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
 
 fn run(world: &World) -> Result<()> {
     let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
-    let kubectl = |arguments: &[&str]| {
-        world.cluster().kubectl(&[&["--namespace", deployment.namespace()][..], arguments].concat())
-    };
     let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
@@ -39,16 +37,16 @@ fn run(world: &World) -> Result<()> {
     let token =
         || -> Result<Value> { Ok(deployment.get("secret/orders-internal")?["data"]["token"].clone()) };
     let before = token()?;
-    kubectl(&["delete", "secret", "orders-internal"])?;
+    deployment.kubectl(&["delete", "secret", "orders-internal"])?;
     wait_until("the same token to return", Duration::from_secs(30), || {
         Ok((token().ok().as_ref() != Some(&before)).then(|| "it is missing, or another one".into()))
     })?;
 
     let change = r#"{"stringData": {"token": "changed-by-hand"}}"#;
-    kubectl(&["patch", "secret", "orders-internal", "--patch", change])?;
+    deployment.kubectl(&["patch", "secret", "orders-internal", "--patch", change])?;
     let brokers = deployment.brokers()?;
     let follower = brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
-    kubectl(&["delete", "pod", &follower.member])?;
+    deployment.kubectl(&["delete", "pod", &follower.member])?;
     deployment.wait_healthy(Duration::from_secs(60))?;
     let so_far = traffic.acknowledged()?;
     traffic.wait_acknowledged(so_far + 200, Duration::from_secs(60))?;

@@ -28,5 +28,6 @@ pub(super) fn group(plan: &Plan, id: u32, brokers: u32, domain: &str) -> GroupAd
     GroupAddresses {
         address: format!("{service}.{namespace}.svc.{domain}:{}", names::CLIENT_PORT),
         members: (0..brokers).map(broker).collect(),
+        departure: plan.departure.filter(|(leaving, _)| *leaving == id).map(|(_, departure)| departure),
     }
 }

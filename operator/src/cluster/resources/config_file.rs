@@ -19,6 +19,8 @@ use crate::names;
 pub const FOLDER: &str = "/etc/mainstay";
 /// Where the certificate for clients is mounted.
 pub const TLS_FOLDER: &str = "/etc/mainstay-tls";
+/// Where the certificate for the internal port is mounted.
+pub const INTERNAL_TLS_FOLDER: &str = "/etc/mainstay-internal";
 /// Where the administrator's credentials are mounted.
 pub const ADMINISTRATOR_FOLDER: &str = "/etc/mainstay-administrator";
 /// Where the data volume is mounted.
@@ -48,7 +50,8 @@ struct Listen {
 
 #[derive(Serialize)]
 struct Internal {
-    secret_file: String,
+    secret_file: Option<String>,
+    tls_dir: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -102,7 +105,13 @@ pub fn render(plan: &Plan, group: u32, pods: u32, domain: &str) -> Result<Config
             internal: all_interfaces(names::INTERNAL_PORT),
             http: all_interfaces(names::HTTP_PORT),
         },
-        internal: Internal { secret_file: format!("{FOLDER}/secret/{}", names::TOKEN_KEY) },
+        internal: Internal {
+            secret_file: plan
+                .credentials
+                .has_token()
+                .then(|| format!("{FOLDER}/secret/{}", names::TOKEN_KEY)),
+            tls_dir: plan.credentials.has_certificate().then_some(INTERNAL_TLS_FOLDER),
+        },
         tls: plan.spec.tls.as_ref().map(|_| Tls {
             cert_file: format!("{TLS_FOLDER}/{}", secrets::CERTIFICATE),
             key_file: format!("{TLS_FOLDER}/{}", secrets::KEY),
@@ -171,7 +180,7 @@ fn set(table: &mut toml::Table, key: &str, value: toml::Value) {
 }
 
 fn broker_group(plan: &Plan, id: u32, brokers: u32, domain: &str) -> Group {
-    let GroupAddresses { address, members } = addresses::group(plan, id, brokers, domain);
+    let GroupAddresses { address, members, .. } = addresses::group(plan, id, brokers, domain);
     let member = |broker: BrokerAddress| Member { name: broker.member, address: broker.address };
     Group { id, address, members: members.into_iter().map(member).collect() }
 }

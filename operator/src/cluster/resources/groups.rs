@@ -1,4 +1,4 @@
-//! Which broker groups a cluster has: those that exist, and those that are added. Pure.
+//! Which broker groups a cluster has: those that exist, those that are added, and the one that leaves. Pure.
 //!
 //! The queues of a topic are spread over the groups that the cluster was created with, so their number never changes.
 //! Groups are added one after the other. Clients learn of a group when it has had a leader, because they send to it at
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::{api::core::v1::PersistentVolumeClaim, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt;
-use mainstay_crds::BrokerGroup;
+use mainstay_crds::{BrokerGroup, group::Departure};
 
 use super::{FieldError, Plan};
 use crate::names;
@@ -23,6 +23,7 @@ pub struct ExistingGroups {
     objects: BTreeMap<u32, String>,
     /// How many groups have had a leader, up to the first that has not.
     formed: u32,
+    departure: Option<(u32, Departure)>,
 }
 
 impl ExistingGroups {
@@ -31,6 +32,7 @@ impl ExistingGroups {
         for group in groups {
             let id = u32::try_from(group.spec.group).ok();
             existing.add(id, format!("BrokerGroup {}", group.name_any()), &group.metadata);
+            existing.departure = id.zip(departure(group)).or(existing.departure);
         }
         // Older operators left the claims of an earlier cluster beside a running one that has fewer groups. Groups that
         // were added later have claims with the annotation.
@@ -44,11 +46,11 @@ impl ExistingGroups {
                 existing.add(group, format!("PersistentVolumeClaim {}", claim.name_any()), &claim.metadata);
             }
         }
-        let has_formed = |id: u32| {
+        let is_formed = |id: u32| {
             let group = groups.iter().find(|group| u32::try_from(group.spec.group) == Ok(id));
-            group.and_then(|group| group.status.as_ref()).is_some_and(|status| status.voters.is_some())
+            group.is_some_and(has_formed)
         };
-        existing.formed = (0..).find(|id| !has_formed(*id)).unwrap_or_default();
+        existing.formed = (0..).find(|id| !is_formed(*id)).unwrap_or_default();
         existing
     }
 
@@ -70,25 +72,41 @@ fn initial_groups(metadata: &ObjectMeta) -> Option<u32> {
     metadata.annotations.as_ref()?.get(names::INITIAL_GROUPS_ANNOTATION)?.parse().ok()
 }
 
+/// Whether the operator has seen a leader of this group.
+pub fn has_formed(group: &BrokerGroup) -> bool {
+    group.status.as_ref().is_some_and(|status| status.voters.is_some())
+}
+
+/// How far this group has come in leaving its cluster.
+pub fn departure(group: &BrokerGroup) -> Option<Departure> {
+    serde_json::from_value(group.annotations().get(names::DEPARTURE_ANNOTATION)?.as_str().into()).ok()
+}
+
 impl Plan {
     /// Takes over the groups that exist already, and adds the next one if `may_add`.
     ///
     /// # Errors
-    /// When the spec leaves out a group. Clients could not reach its messages any more.
+    /// When the spec leaves out a group that the cluster was created with.
     pub fn continue_groups(&mut self, existing: &ExistingGroups, may_add: bool) -> Result<(), FieldError> {
         let (wanted, found) = (self.spec.groups.unsigned_abs(), existing.count());
-        if found > wanted {
+        let initial = existing.initial.unwrap_or(if found > 0 { found } else { wanted });
+        if wanted < initial {
             let object = existing.objects.last_key_value().map_or("", |(_, object)| object);
             let problem = format!(
-                "must be at least {found}, because {object} belongs to a cluster with {found} groups. Messages of a \
-                 group that is left out would be out of reach. To begin without any messages of a deleted cluster, \
-                 delete all its claims"
+                "must be at least {initial}, because {object} belongs to a cluster that was created with {initial} \
+                 groups. Message groups are spread over these, and would lose their order. To begin without any \
+                 messages of a deleted cluster, delete all its claims"
             );
             return Err(FieldError::new("spec.groups", problem));
         }
-        self.initial_groups = existing.initial.unwrap_or(if found > 0 { found } else { wanted });
-        self.known_groups = self.initial_groups.max(existing.formed);
-        self.groups = wanted.min(found.max(self.known_groups + u32::from(may_add)));
+        (self.initial_groups, self.departure) = (initial, existing.departure);
+        let known = initial.max(existing.formed);
+        self.groups = match existing.departure {
+            Some((leaving, Departure::Deleting)) => leaving,
+            Some(_) => found,
+            None => found.max(wanted.min(known + u32::from(may_add))),
+        };
+        self.known_groups = known.min(self.groups);
         Ok(())
     }
 

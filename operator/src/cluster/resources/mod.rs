@@ -7,6 +7,7 @@ pub mod addresses;
 pub mod client_services;
 pub mod config_file;
 pub mod config_map;
+pub mod credentials;
 pub mod groups;
 pub mod members;
 pub mod objects;
@@ -22,10 +23,12 @@ use std::{collections::BTreeMap, time::Duration};
 use mainstay_crds::{
     BrokerClusterSpec, BrokerGroup, BrokerGroupSpec,
     cluster::{MAX_REPLICAS, Mode},
+    group::Departure,
 };
 use mainstay_record::parse_duration;
 use serde_json::Value;
 
+use credentials::MountedCredentials;
 use members::Members;
 use retention::Retention;
 use settings::Setting;
@@ -58,15 +61,19 @@ pub struct Identity {
 pub struct Plan {
     pub identity: Identity,
     pub spec: BrokerClusterSpec,
-    /// The number of broker groups to apply, which may be fewer than in the spec while groups are added.
+    /// The number of broker groups to apply, which differs from the spec while groups are added or removed.
     pub groups: u32,
     /// The number of broker groups that the cluster was created with.
     pub initial_groups: u32,
     /// The number of broker groups that clients know.
     pub known_groups: u32,
+    /// The last group and its progress, if it has begun to leave.
+    pub departure: Option<(u32, Departure)>,
+    /// The credentials for new pods.
+    pub credentials: MountedCredentials,
     pub mode: Mode,
-    /// The members of each broker group, in the order of their numbers.
-    pub members: Vec<Members>,
+    /// The members of the existing broker groups, by their numbers.
+    members: BTreeMap<u32, Members>,
     pub ack_timeout: Duration,
     pub flush_timeout: Duration,
     pub flush_interval: Duration,
@@ -158,8 +165,10 @@ impl Plan {
             groups: spec.groups.unsigned_abs(),
             initial_groups: spec.groups.unsigned_abs(),
             known_groups: spec.groups.unsigned_abs(),
+            departure: None,
+            credentials: MountedCredentials::next(&spec.internal, &[]),
             mode,
-            members: (0..spec.groups).map(|_| Members::new(spec.replicas, None)).collect(),
+            members: BTreeMap::new(),
             ack_timeout,
             flush_timeout,
             flush_interval,
@@ -174,16 +183,16 @@ impl Plan {
     /// Takes over the members that exist already, so that no pod is deleted that may have a member.
     pub fn continue_with(&mut self, existing: &[BrokerGroup]) {
         for group in existing {
-            let id = usize::try_from(group.spec.group).ok();
-            if let Some(members) = id.and_then(|id| self.members.get_mut(id)) {
-                *members = Members::new(self.spec.replicas, group.status.as_ref());
-            }
+            self.members.insert(
+                group.spec.group.unsigned_abs(),
+                Members::new(self.spec.replicas, group.status.as_ref()),
+            );
         }
     }
 
-    /// The members of a broker group of the spec.
-    pub fn members_of(&self, group: u32) -> &Members {
-        &self.members[group as usize]
+    /// The members of a broker group.
+    pub fn members_of(&self, group: u32) -> Members {
+        self.members.get(&group).copied().unwrap_or_else(|| Members::new(self.spec.replicas, None))
     }
 
     /// The spec of the group's `BrokerGroup`, without addresses.

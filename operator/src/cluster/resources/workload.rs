@@ -42,6 +42,24 @@ pub struct Existing {
 }
 
 impl Existing {
+    /// The storage class of new volumes, if the StatefulSet names one.
+    fn storage_class(&self) -> Option<&str> {
+        self.volume_claim_templates.as_ref()?[0]["spec"]["storageClassName"].as_str()
+    }
+
+    /// The storage class that existing volumes move to. Templates of older operators have none, so an upgrade of the
+    /// operator moves nothing.
+    pub fn target_class(&self) -> Option<&str> {
+        self.volume_claim_templates.as_ref()?[0]["metadata"]["annotations"][names::STORAGE_CLASS_ANNOTATION]
+            .as_str()
+    }
+
+    /// Whether the StatefulSet has to be created anew, because the spec names another storage class.
+    pub fn has_other_class(&self, plan: &Plan) -> bool {
+        self.volume_claim_templates.is_some()
+            && self.storage_class() != plan.spec.storage.storage_class_name.as_deref()
+    }
+
     pub fn of(stateful_set: &DynamicObject) -> Self {
         let spec = &stateful_set.data["spec"];
         let template = &spec["template"];
@@ -89,8 +107,9 @@ pub fn stateful_set(
     let replaced = is_replaced.then(|| existing.revision.clone().ok_or(Unobserved));
     let equal_revisions = existing.equal_revisions.clone().followed_by(restart_digest, replaced)?;
     let when_deleted = match plan.spec.storage.when_deleted {
-        WhenDeleted::Retain => "Retain",
-        WhenDeleted::Delete => "Delete",
+        // A StatefulSet that is about to be replaced must not own any claim.
+        WhenDeleted::Delete if !existing.has_other_class(plan) => "Delete",
+        WhenDeleted::Delete | WhenDeleted::Retain => "Retain",
     };
     let claims = existing.volume_claim_templates.clone().unwrap_or_else(|| claims(plan));
     let spec = json!({ "spec": {
@@ -108,6 +127,10 @@ pub fn stateful_set(
     let mut annotations = equal_revisions.annotations();
     annotations.insert(names::CONFIG_ANNOTATION.to_owned(), configuration.digest.clone());
     object.body["metadata"]["annotations"] = json!(annotations);
+    // A StatefulSet that replaces this one would restart the pods without them.
+    for (key, value) in &existing.foreign_annotations {
+        object.body["spec"]["template"]["metadata"]["annotations"][key] = json!(value);
+    }
     Ok(object)
 }
 
@@ -115,6 +138,9 @@ pub fn stateful_set(
 fn template(plan: &Plan, group: u32, config_map: &str, digest: &str, image: &str) -> Value {
     let mut labels = names::group_labels(&plan.identity.name, group);
     labels.insert(names::ROUTABLE_LABEL.to_owned(), "true".to_owned());
+    labels.extend(
+        plan.credentials.label().map(|label| (names::CREDENTIALS_LABEL.to_owned(), label.to_owned())),
+    );
     json!({
         "metadata": { "labels": labels, "annotations": { (names::CONFIG_ANNOTATION): digest } },
         "spec": pod(plan, group, config_map, image),
@@ -127,32 +153,36 @@ fn claims(plan: &Plan) -> Value {
         "accessModes": ["ReadWriteOnce"],
         "resources": { "requests": { "storage": storage.size } },
     });
+    let mut annotations = initial_groups(plan);
     if let Some(class) = &storage.storage_class_name {
+        annotations[names::STORAGE_CLASS_ANNOTATION] = json!(class);
         spec["storageClassName"] = json!(class);
     }
     json!([{
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
-        "metadata": { "name": names::DATA_VOLUME, "annotations": initial_groups(plan) },
+        "metadata": { "name": names::DATA_VOLUME, "annotations": annotations },
         "spec": spec,
     }])
 }
 
-fn pod(plan: &Plan, group: u32, config_map: &str, image: &str) -> Value {
-    let scheduling = &plan.spec.scheduling;
-    let mut volumes = vec![json!({
-        "name": CONFIG_VOLUME,
-        "projected": { "defaultMode": 0o440, "sources": [
-            { "configMap": {
-                "name": config_map,
-                "items": [{ "key": "broker.toml", "path": "broker.toml" }],
-            } },
-            { "secret": {
-                "name": names::secret(&plan.identity.name),
-                "items": [{ "key": names::TOKEN_KEY, "path": format!("secret/{}", names::TOKEN_KEY) }],
-            } },
-        ] },
-    })];
+fn volumes(plan: &Plan, config_map: &str) -> Vec<Value> {
+    let mut sources = vec![json!({ "configMap": {
+        "name": config_map,
+        "items": [{ "key": "broker.toml", "path": "broker.toml" }],
+    } })];
+    if plan.credentials.has_token() {
+        sources.push(json!({ "secret": {
+            "name": names::secret(&plan.identity.name),
+            "items": [{ "key": names::TOKEN_KEY, "path": format!("secret/{}", names::TOKEN_KEY) }],
+        } }));
+    }
+    let mut volumes =
+        vec![json!({ "name": CONFIG_VOLUME, "projected": { "defaultMode": 0o440, "sources": sources } })];
+    if plan.credentials.has_certificate() {
+        let secret = names::mounted_certificate(&plan.identity.name);
+        volumes.push(json!({ "name": "internal", "secret": { "secretName": secret, "defaultMode": 0o440 } }));
+    }
     if let Some(tls) = &plan.spec.tls {
         volumes.push(
             json!({ "name": "tls", "secret": { "secretName": tls.secret_name, "defaultMode": 0o440 } }),
@@ -168,6 +198,11 @@ fn pod(plan: &Plan, group: u32, config_map: &str, image: &str) -> Value {
             "optional": true,
         } }));
     }
+    volumes
+}
+
+fn pod(plan: &Plan, group: u32, config_map: &str, image: &str) -> Value {
+    let scheduling = &plan.spec.scheduling;
     let mut pod = json!({
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
@@ -188,7 +223,7 @@ fn pod(plan: &Plan, group: u32, config_map: &str, image: &str) -> Value {
             "labelSelector": { "matchLabels": selector(&plan.identity.name, group) },
         }],
         "containers": [container(plan, image)],
-        "volumes": volumes,
+        "volumes": volumes(plan, config_map),
     });
     if !scheduling.node_selector.is_empty() {
         pod["nodeSelector"] = json!(scheduling.node_selector);
@@ -230,6 +265,10 @@ fn container(plan: &Plan, image: &str) -> Value {
         json!({ "name": CONFIG_VOLUME, "mountPath": config_file::FOLDER, "readOnly": true }),
         json!({ "name": names::DATA_VOLUME, "mountPath": config_file::DATA_FOLDER }),
     ];
+    if plan.credentials.has_certificate() {
+        let path = config_file::INTERNAL_TLS_FOLDER;
+        mounts.push(json!({ "name": "internal", "mountPath": path, "readOnly": true }));
+    }
     if plan.spec.tls.is_some() {
         mounts.push(json!({ "name": "tls", "mountPath": config_file::TLS_FOLDER, "readOnly": true }));
     }

@@ -42,6 +42,8 @@ pub enum Action {
     EvictPod { member: String, uid: String },
     /// Deletes the pod if it still has this uid, although the group is not healthy.
     DeletePod { member: String, uid: String },
+    /// Deletes the member's volume claim if it still has this resource version.
+    DeleteClaim { member: String, version: String },
     /// Sets the role label and the routable label of the pod with this uid.
     Label { member: String, uid: String, role: Option<&'static str>, routable: bool },
     /// Writes the status of the `BrokerGroup`, except `order` and `membership`.

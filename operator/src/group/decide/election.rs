@@ -4,9 +4,9 @@
 //! - an order has a higher epoch than every epoch that any broker reports;
 //! - it supersedes the newest recorded order and never repeats it;
 //! - a healthy leader is not replaced, and a planned leadership transfer is not disturbed;
-//! - a leader that refuses the operator's token is not replaced while its followers hear it;
+//! - a leader that refuses the operator's credentials are not replaced while its followers hear it;
 //! - in Async mode, no replica is promoted while a granted lease may still be valid, while all other members hear a
-//!   leader that only the operator cannot reach, or while a member refuses the operator's token.
+//!   leader that only the operator cannot reach, or while a member refuses the operator's credentials.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub fn elect(
     memory: &mut Memory,
     now: Moment,
 ) -> Result<Action, NoElection> {
-    // The leader that followers hear may be the member that refuses the token. Then it is not lost.
+    // The leader that followers hear may be the member that refuses the credentials. Then it is not lost.
     if leadership == Leadership::ReportedByFollowers && refusal(observed.possible_members()).is_some() {
         memory.leaderless_since = Some(now);
         return Err(NoElection::NotYet);
@@ -208,7 +208,7 @@ fn may_promote(
     voters: &[(&Member, &Report)],
     now: Moment,
 ) -> Result<(), NoElection> {
-    // A member that refuses the token may lead, or have messages that no other member has.
+    // A member that refuses the credentials may lead, or have messages that no other member has.
     if let Some(refusal) = refusal(observed.possible_members()) {
         return Err(NoElection::Blocked(refusal));
     }

@@ -7,6 +7,7 @@ use mainstay_crds::{BrokerGroupStatus, group::FailoverRecord};
 
 use super::{
     observed::{Epoch, Moment, NodeId, Observed, Report},
+    volumes::Move,
     voters::Voters,
 };
 
@@ -109,6 +110,7 @@ pub struct Memory {
     pub transferring: bool,
     /// The eviction that the last reconciliation decided on.
     pub eviction: Option<Eviction>,
+    pub last_move: Option<Move>,
     /// When the status was last written.
     pub published_at: Option<Moment>,
     /// The status that the last reconciliation decided on, whether it has been written yet or not.

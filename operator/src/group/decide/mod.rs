@@ -18,6 +18,7 @@ pub mod rollout;
 pub mod routing;
 pub mod scaling;
 pub mod status;
+pub mod volumes;
 pub mod voters;
 
 use std::time::Duration;
@@ -84,14 +85,17 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
     let healthy = rollout::is_healthy(observed, leadership.healthy(), &memory, now);
     memory.healthy_since = if healthy { memory.healthy_since.or(Some(now)) } else { None };
     actions.extend(rollout::next_action(observed, leadership.healthy(), &mut memory, now));
+    actions.extend(volumes::next_action(observed, leadership.healthy(), &memory));
     actions.extend(addresses::next_actions(observed));
     let (changes, replacement) = membership::next_actions(observed, leadership.healthy(), &mut memory, now);
     actions.extend(changes);
     let (changes, scaling) = scaling::next_actions(observed, leadership.healthy(), &mut memory, now);
     actions.extend(changes);
     let eviction = rollout::delayed_eviction(&memory, now).map(str::to_owned);
+    let volumes = volumes::explain(observed, &memory);
     let waits = Waits {
         election: blocked.as_deref(),
+        volumes: volumes.as_deref(),
         replacement: &replacement,
         scaling: scaling.as_deref(),
         eviction: eviction.as_deref(),

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use mainstay_crds::{BrokerGroupStatus, cluster::Mode as SpecMode, group::Addresses};
 pub use mainstay_record::{Epoch, Mode, Moment, NodeId, Role};
 
-use super::pod_failure::FailureEvent;
+use super::{pod_failure::FailureEvent, volumes::OutdatedClaim};
 
 /// The number of members and the replication mode of a group. A single member always counts as `Raft`: the quorums are
 /// the same in every mode, and it elects itself.
@@ -102,6 +102,8 @@ pub struct Report {
     pub changing: bool,
     /// Revision of the addresses that the operator has told it, or empty. `None` if it is too old to be told any.
     pub addresses_revision: Option<String>,
+    /// Revision of the certificate files that it has loaded for the internal port, or empty. `None` if it is too old.
+    pub certificate_revision: Option<String>,
     pub quarantined: Vec<Tail>,
     /// Why it is fenced or not a voter. Empty if there is no problem.
     pub problem: String,
@@ -150,15 +152,15 @@ pub struct Member {
     pub ordinal: usize,
     pub pod: Option<Pod>,
     pub report: Option<Report>,
-    /// Its last answer, a few seconds ago at most, was that it refuses the operator's token. So it runs, and may lead.
-    pub refuses_token: bool,
+    /// Its last answer, a few seconds ago at most, was that it refuses the operator's credentials. So it runs, and may lead.
+    pub refuses_credentials: bool,
 }
 
-/// Says which of these members refuse the operator's token, if any do.
+/// Says which of these members refuse the operator's credentials, if any do.
 pub fn refusal<'a>(members: impl IntoIterator<Item = &'a Member>) -> Option<String> {
-    let refusing = members.into_iter().filter(|member| member.report.is_none() && member.refuses_token);
+    let refusing = members.into_iter().filter(|member| member.report.is_none() && member.refuses_credentials);
     let names: Vec<&str> = refusing.map(|member| member.name.as_str()).collect();
-    (!names.is_empty()).then(|| format!("the operator's token is refused by {}", names.join(", ")))
+    (!names.is_empty()).then(|| format!("the operator's credentials are refused by {}", names.join(", ")))
 }
 
 /// One observation of a group.
@@ -172,6 +174,8 @@ pub struct Observed {
     pub failover_delay: Duration,
     /// Every pod that exists, is wanted, or may have a member. Sorted by ordinal.
     pub members: Vec<Member>,
+    /// The volume claims that do not have the storage class of the StatefulSet.
+    pub outdated_claims: Vec<OutdatedClaim>,
     /// An event that may say why a pod does not run.
     pub failure: Option<FailureEvent>,
     /// Status of the `BrokerGroup` as it was last read or written.

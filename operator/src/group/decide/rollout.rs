@@ -8,7 +8,7 @@ use super::{
     leader::Leader,
     memory::{Eviction, Memory, RequestedTransfer},
     observed::{Member, Moment, Observed, Report},
-    scaling,
+    scaling, volumes,
 };
 
 /// How long a group must have been healthy before its next pod is restarted.
@@ -77,7 +77,10 @@ pub fn next_action(
     if healthy_for < MIN_HEALTHY_TIME {
         return None;
     }
-    if let Some(follower) = observed.wanted_members().filter(outdated).find(|member| !leads(member)) {
+    let outdated = |member: &&Member| outdated(member) || volumes::is_due(observed, memory, member);
+    let follower = observed.wanted_members().filter(outdated).find(|member| !leads(member));
+    if let Some(follower) = follower {
+        volumes::note_eviction(observed, leader?, memory, follower);
         return evict(follower, last_eviction, memory, now);
     }
     let outdated_leader = observed.wanted_members().find(outdated)?;
@@ -115,6 +118,7 @@ pub(super) fn hand_over(
 fn evict(member: &Member, last: Option<Eviction>, memory: &mut Memory, now: Moment) -> Option<Action> {
     let uid = member.pod.as_ref()?.uid.clone();
     let since = last.filter(|last| last.uid == uid).map_or(now, |last| last.since);
+
     memory.eviction = Some(Eviction { member: member.name.clone(), uid: uid.clone(), since });
     Some(Action::EvictPod { member: member.name.clone(), uid })
 }

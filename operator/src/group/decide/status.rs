@@ -29,6 +29,8 @@ pub struct Waits<'a> {
     pub scaling: Option<&'a str>,
     /// The pod whose eviction is delayed.
     pub eviction: Option<&'a str>,
+    /// Why some volumes have another storage class.
+    pub volumes: Option<&'a str>,
 }
 
 /// A condition without its transition time.
@@ -87,7 +89,7 @@ pub fn build(
     let is_writable = writable.status;
     let mut updates =
         vec![ready(observed, leader, waits), writable, failover_ready(observed, voters, leader)];
-    // A broker that refuses the token may be the missing leader.
+    // A broker that refuses the credentials may be the missing leader.
     if let Some(refusal) = refusal(observed.possible_members()) {
         for update in updates.iter_mut().filter(|update| update.reason == reason::NO_LEADER) {
             update.reason = reason::UNAUTHENTICATED;
@@ -164,6 +166,9 @@ fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> C
             message += &format!("; {pod} cannot be evicted, perhaps because of a PodDisruptionBudget");
         }
         return no(reason::ROLLING_OUT, message);
+    }
+    if let Some(message) = waits.volumes {
+        return no(reason::MOVING_VOLUMES, message.to_owned());
     }
     ConditionUpdate::new(condition::READY, true, reason::AS_EXPECTED, format!("{all} brokers are ready"))
 }
@@ -312,13 +317,15 @@ fn members(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) ->
         .map(|member| {
             let ready = member.pod.as_ref().is_some_and(|pod| pod.ready);
             let Some(report) = &member.report else {
-                let role = if member.refuses_token { "Unauthenticated" } else { "Unreachable" };
+                let role = if member.refuses_credentials { "Unauthenticated" } else { "Unreachable" };
                 return MemberStatus {
                     pod: member.name.clone(),
                     node_id: observed.node_of(member).map(|node| node.to_string()),
                     role: role.to_owned(),
                     ready,
-                    problem: member.refuses_token.then(|| "it refuses the operator's token".to_owned()),
+                    problem: member
+                        .refuses_credentials
+                        .then(|| "it refuses the operator's credentials".to_owned()),
                     ..MemberStatus::default()
                 };
             };

@@ -355,9 +355,10 @@ fn is_collection(path: &str) -> bool {
 fn list(store: &Store, collection: &str, query: &str) -> Answer {
     let selector = query.split('&').find_map(|part| part.strip_prefix("labelSelector=")).unwrap_or_default();
     let selector = selector.replace("%3D", "=").replace("%2F", "/");
-    let wanted = selector.split_once('=');
-    let labelled =
-        |object: &Value| wanted.is_none_or(|(key, value)| object["metadata"]["labels"][key] == value);
+    let labelled = |object: &Value| {
+        let mut wanted = selector.split("%2C").filter_map(|label| label.split_once('='));
+        wanted.all(|(key, value)| object["metadata"]["labels"][key] == value)
+    };
     let fields = query.split('&').find_map(|part| part.strip_prefix("fieldSelector=")).unwrap_or_default();
     let fields = fields.replace("%3D", "=").replace("%2C", ",");
     let fits = |object: &Value| {
@@ -381,7 +382,11 @@ fn merge(into: &mut Value, from: &Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
             for (key, value) in from {
-                merge(into.entry(key.clone()).or_insert(Value::Null), value);
+                if value.is_null() {
+                    into.remove(key);
+                } else {
+                    merge(into.entry(key.clone()).or_insert(Value::Null), value);
+                }
             }
         }
         (into, from) => *into = from.clone(),

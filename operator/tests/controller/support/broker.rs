@@ -8,9 +8,10 @@ use std::{
 
 use mainstay_proto::{
     control::{
-        AbandonChangeRequest, AdoptMembershipRequest, CampaignRequest, ChangeMembershipRequest, Disk, Epoch,
-        GrantLeaseRequest, GrantLeaseResponse, MemberStatus, Mode, OrderResponse, Part, PromoteRequest, Role,
-        SetAddressesRequest, StatusRequest, StatusResponse, StepDownRequest, StepDownResponse,
+        AbandonChangeRequest, AdoptMembershipRequest, CampaignRequest, ChangeMembershipRequest,
+        CheckDrainedRequest, CheckDrainedResponse, Disk, Epoch, GrantLeaseRequest, GrantLeaseResponse,
+        MemberStatus, Mode, OrderResponse, Part, PromoteRequest, Role, SetAddressesRequest, StatusRequest,
+        StatusResponse, StepDownRequest, StepDownResponse,
         control_server::{Control, ControlServer},
     },
     token,
@@ -42,6 +43,8 @@ struct State {
     /// Every requested change of the members.
     changes: Vec<ChangeMembershipRequest>,
     refuses_changes: bool,
+    /// The answer to `CheckDrained`.
+    backlog: Option<String>,
     /// Member and epoch of every order.
     orders: Vec<(usize, u64)>,
     /// Member and epoch of every lease.
@@ -66,6 +69,23 @@ impl FakeGroup {
     /// Starts the brokers, which are members of one group. `election_quorum` of them must vote for a leader. If that is
     /// all of them, the mode is `Async`.
     pub async fn start(name: &str, replicas: usize, election_quorum: usize, token: &str) -> Self {
+        Self::start_at(name, replicas, election_quorum, token, 0).await
+    }
+
+    /// Starts the second group of the same cluster, with three brokers.
+    pub async fn start_second(&self) -> Self {
+        Self::start_at("orders-1", 3, 2, "secret", self.port).await
+    }
+
+    pub fn ip(&self, ordinal: usize) -> IpAddr {
+        ip(&self.name, ordinal)
+    }
+
+    pub fn number(&self) -> u8 {
+        number(&self.name)
+    }
+
+    async fn start_at(name: &str, replicas: usize, election_quorum: usize, token: &str, port: u16) -> Self {
         let node = Node {
             up: true,
             voted_epoch: 0,
@@ -83,6 +103,7 @@ impl FakeGroup {
             membership_version: 1,
             changes: Vec::new(),
             refuses_changes: false,
+            backlog: None,
             orders: Vec::new(),
             leases: Vec::new(),
             forced_memberships: Vec::new(),
@@ -92,11 +113,11 @@ impl FakeGroup {
         };
         let state = Arc::new(Mutex::new(state));
         for _ in 0..100 {
-            let first = TcpListener::bind((ip(0), 0)).await.expect("a free port");
+            let first = TcpListener::bind((ip(name, 0), port)).await.expect("a free port");
             let port = first.local_addr().expect("bound").port();
             let mut listeners = vec![first];
             for ordinal in 1..replicas {
-                if let Ok(listener) = TcpListener::bind((ip(ordinal), port)).await {
+                if let Ok(listener) = TcpListener::bind((ip(name, ordinal), port)).await {
                     listeners.push(listener);
                 }
             }
@@ -146,6 +167,10 @@ impl FakeGroup {
     /// The addresses that the operator has told a broker.
     pub fn addresses(&self, ordinal: usize) -> SetAddressesRequest {
         self.state.lock().expect("lock").nodes[ordinal].addresses.clone()
+    }
+
+    pub fn set_backlog(&self, backlog: Option<&str>) {
+        self.state.lock().expect("lock").backlog = backlog.map(str::to_owned);
     }
 
     pub fn fill_disk(&self, ordinal: usize) {
@@ -212,9 +237,13 @@ impl State {
     }
 }
 
+fn number(group: &str) -> u8 {
+    group.rsplit('-').next().and_then(|number| number.parse().ok()).expect("ends with its number")
+}
+
 /// Address of a broker.
-pub fn ip(ordinal: usize) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(127, 0, 0, u8::try_from(ordinal + 1).expect("few brokers")))
+fn ip(group: &str, ordinal: usize) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(127, 0, number(group), u8::try_from(ordinal + 1).expect("few brokers")))
 }
 
 fn spawn(ordinal: usize, listener: TcpListener, state: Arc<Mutex<State>>, name: String) -> JoinHandle<()> {
@@ -287,6 +316,14 @@ impl Control for FakeBroker {
             clock_ms: 5,
             ..StatusResponse::default()
         }))
+    }
+
+    async fn check_drained(
+        &self,
+        request: Request<CheckDrainedRequest>,
+    ) -> Result<Response<CheckDrainedResponse>, Status> {
+        self.authorized(request).map_err(|status| *status)?;
+        Ok(Response::new(CheckDrainedResponse { backlog: self.state.lock().expect("lock").backlog.clone() }))
     }
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<OrderResponse>, Status> {

@@ -24,6 +24,7 @@ pub fn context(client: kube::Client, control_port: u16) -> Context {
         domain: "cluster.local".to_owned(),
         identity: "test".to_owned(),
         control_port,
+        route_lifetime: Duration::ZERO,
     };
     Context {
         client,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use mainstay_consensus::Membership;
 use mainstay_messaging::FeatureLevel;
+use mainstay_proto::dialer::Refused;
 use mainstay_proto::replication::replication_client::ReplicationClient;
 use mainstay_proto::replication::{HelloRequest, HelloResponse};
 use mainstay_record::{GroupId, NodeId};
@@ -21,7 +22,7 @@ use super::outbox::SendQueueReceiver;
 use super::{Directory, Identity, JoinStatusReceiver, MAX_MESSAGE_BYTES, Outbox, wire};
 use crate::config::Member;
 use crate::host::{Input, Inputs};
-use crate::peers::{AddressWatch, Bearer, ClusterAddresses, PeerChannel, connect};
+use crate::peers::{AddressWatch, ClusterAddresses, Credentials, PeerChannel, connect};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
@@ -35,7 +36,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
     pub(crate) own: Identity,
-    pub(crate) bearer: Bearer,
+    pub(crate) credentials: Credentials,
     pub(crate) join_status: JoinStatusReceiver,
     pub(crate) directory: Arc<Directory>,
     pub(crate) outbox: Outbox,
@@ -50,8 +51,8 @@ enum ConnectionError {
     Connect(#[source] tonic::transport::Error),
     #[error("'{0}' did not answer Hello in time")]
     HelloTimeout(String),
-    #[error("it refuses this broker's token")]
-    Unauthenticated,
+    #[error("it refuses this broker's credentials: {0}")]
+    Unauthenticated(String),
     #[error("{}", .0.message())]
     Refused(#[source] Status),
     #[error("the address belongs to '{0}'")]
@@ -63,8 +64,17 @@ enum ConnectionError {
 impl From<Status> for ConnectionError {
     fn from(status: Status) -> Self {
         match status.code() {
-            Code::Unauthenticated => Self::Unauthenticated,
+            Code::Unauthenticated => Self::Unauthenticated(status.message().to_owned()),
             _ => Self::Refused(status),
+        }
+    }
+}
+
+impl From<tonic::transport::Error> for ConnectionError {
+    fn from(error: tonic::transport::Error) -> Self {
+        match Refused::among(&error) {
+            Some(refused) => Self::Unauthenticated(refused.to_string()),
+            None => Self::Connect(error),
         }
     }
 }
@@ -137,8 +147,8 @@ impl Connector {
             if identified {
                 pause = MIN_BACKOFF;
             }
-            if matches!(ended, Err(ConnectionError::Unauthenticated)) {
-                self.directory.token_refused(&member.name);
+            if matches!(ended, Err(ConnectionError::Unauthenticated(_))) {
+                self.directory.credentials_refused(&member.name);
             }
             let reason =
                 ended.map_or_else(|error| error.to_string(), |()| "closed by the replica".to_owned());
@@ -153,8 +163,7 @@ impl Connector {
 
     /// One connection, until it ends. Sets `identified` once the member has answered `Hello`.
     async fn session(&self, member: &Member, identified: &mut bool) -> Result<(), ConnectionError> {
-        let channel =
-            connect(&member.address, self.bearer.clone()).await.map_err(ConnectionError::Connect)?;
+        let channel = connect(&member.address, self.credentials.clone()).await?;
         let mut client = ReplicationClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);

@@ -1,5 +1,5 @@
 //! Identities of the other members from `Hello`, by member name. Kept until the process ends. Also knows which members
-//! refuse this broker's token.
+//! refuse this broker's credentials.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const REFUSAL_AGE: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     peers: Mutex<BTreeMap<String, KnownPeer>>,
-    /// When a member last refused this broker's token.
+    /// When a member last refused this broker's credentials.
     refusals: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -48,12 +48,12 @@ impl Directory {
         peers.values().find(|peer| peer.node == node).map_or(FeatureLevel::FIRST, |peer| peer.features)
     }
 
-    /// Notes that a member has refused this broker's token just now.
-    pub(crate) fn token_refused(&self, member: &str) {
+    /// Notes that a member has refused this broker's credentials just now.
+    pub(crate) fn credentials_refused(&self, member: &str) {
         self.refusals.lock().insert(member.to_owned(), Instant::now());
     }
 
-    /// The members that refuse this broker's token.
+    /// The members that refuse this broker's credentials.
     pub(crate) fn refusing(&self) -> Vec<String> {
         let mut refusals = self.refusals.lock();
         refusals.retain(|_, at| at.elapsed() < REFUSAL_AGE);

@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 
 use super::{MAX_MESSAGE_BYTES, wire};
 use crate::host::{Input, Inputs, SnapshotOffer, TransferError, TransferId, TransferStep};
-use crate::peers::{AddressWatch, Bearer, connect};
+use crate::peers::{AddressWatch, Credentials, connect};
 
 /// Approximate size of one message in bytes.
 const PART_BYTES: usize = 4 << 20;
@@ -43,12 +43,12 @@ pub(crate) enum SendError {
 #[derive(Debug, Clone)]
 pub(crate) struct TransferSender {
     addresses: AddressWatch,
-    bearer: Bearer,
+    credentials: Credentials,
 }
 
 impl TransferSender {
-    pub(crate) const fn new(addresses: AddressWatch, bearer: Bearer) -> Self {
-        Self { addresses, bearer }
+    pub(crate) const fn new(addresses: AddressWatch, credentials: Credentials) -> Self {
+        Self { addresses, credentials }
     }
 
     /// Returns once the follower has stored and loaded everything.
@@ -63,7 +63,7 @@ impl TransferSender {
     ) -> Result<(), SendError> {
         let addresses = self.addresses.borrow().clone();
         let address = addresses.of_member(member).ok_or(SendError::Unknown(to))?;
-        let channel = connect(address, self.bearer.clone()).await?;
+        let channel = connect(address, self.credentials.clone()).await?;
         let mut client = ReplicationClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);

@@ -10,7 +10,7 @@ use mainstay_broker::config::{BrokerGroup, Config, Listen, Member};
 use mainstay_broker::host::GroupHandle;
 use mainstay_broker::{Addresses, Broker, Ports};
 use mainstay_messaging::{Command, CreateTopic, Outcome, QueueCount, TopicKind, TopicName};
-use mainstay_proto::control::{BrokerAddress, GroupAddresses, SetAddressesRequest};
+use mainstay_proto::control::{BrokerAddress, Departure, GroupAddresses, SetAddressesRequest};
 use mainstay_record::GroupId;
 use md5::{Digest, Md5};
 use tempfile::TempDir;
@@ -134,13 +134,14 @@ impl Server {
         run(config, ports, data).await
     }
 
-    /// Tells this broker of all broker groups that the other one knows.
-    pub(crate) async fn learn_groups_of(&self, other: &Self) {
+    /// Tells this broker of all broker groups that the other one knows, and whether that one's group leaves.
+    pub(crate) async fn learn_groups_of(&self, other: &Self, departure: Departure) {
         let member =
             |member: &Member| BrokerAddress { member: member.name.clone(), address: member.address.clone() };
         let group = |group: &BrokerGroup| GroupAddresses {
             address: group.address.clone(),
             members: group.members.iter().map(member).collect(),
+            departure: if group.id == other.config.group { departure } else { Departure::Staying }.into(),
         };
         let request = SetAddressesRequest { groups: other.config.groups.iter().map(group).collect() };
         let answer = control(self.internal(), None).await.set_addresses(request).await.unwrap().into_inner();

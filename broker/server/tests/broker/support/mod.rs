@@ -90,6 +90,9 @@ pub(crate) struct Node {
     pub(crate) fs: MemFileSystem,
     pub(crate) broker: Option<Broker>,
     pub(crate) addresses: Option<Addresses>,
+    /// The folder with its certificate for the internal port, and whether it has a token. Both apply at its next start.
+    pub(crate) tls_dir: Option<tempfile::TempDir>,
+    pub(crate) has_token: bool,
 }
 
 pub(crate) struct Group {
@@ -107,7 +110,14 @@ impl Group {
         let (mut nodes, mut secrets) = (Vec::new(), Vec::new());
         for index in 0..plan.members {
             let fs = MemFileSystem::new(index as u64 + 1);
-            nodes.push(Node { name: format!("node-{index}"), fs, broker: None, addresses: None });
+            nodes.push(Node {
+                name: format!("node-{index}"),
+                fs,
+                broker: None,
+                addresses: None,
+                tls_dir: None,
+                has_token: true,
+            });
             let secret = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(secret.path(), SECRET).unwrap();
             secrets.push(secret);
@@ -136,16 +146,26 @@ impl Group {
             "cluster = \"test\"\ngroup = 0\nmember = \"{}\"\ndata = \"/data\"\n\
              [replication]\n{}\n[flush]\n{}\n[storage]\nsegment_bytes = \"1MiB\"\n{}\n\
              [listen]\nclient = \"127.0.0.1:0\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
-             [internal]\nsecret_file = \"{}\"\n\
+             [internal]\n{}\n\
              [[groups]]\nid = 0\naddress = \"127.0.0.1:1\"\nmembers = [{}]\n",
             self.nodes[index].name,
             self.plan.replication,
             self.plan.flush,
             self.plan.storage,
-            self.secrets[index].path().display(),
+            self.credentials(index),
             members.join(", ")
         );
         Config::parse(&text, None).unwrap()
+    }
+
+    /// The lines for `[internal]`.
+    fn credentials(&self, index: usize) -> String {
+        let node = &self.nodes[index];
+        let token = node.has_token.then(|| format!("secret_file = {:?}\n", self.secrets[index].path()));
+        token
+            .into_iter()
+            .chain(node.tls_dir.iter().map(|folder| format!("tls_dir = {:?}", folder.path())))
+            .collect()
     }
 
     /// Replaces the token in the node's file. It is [`SECRET`] at first.

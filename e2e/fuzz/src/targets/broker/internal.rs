@@ -158,7 +158,8 @@ fn orders() -> Vec<(&'static str, Vec<u8>)> {
     let broker =
         |member: &str| BrokerAddress { member: member.to_owned(), address: "127.0.0.1:1".to_owned() };
     let members = vec![broker("dev"), broker("x")];
-    let groups = vec![GroupAddresses { address: "127.0.0.1:2".to_owned(), members }];
+    let groups =
+        vec![GroupAddresses { address: "127.0.0.1:2".to_owned(), members, ..GroupAddresses::default() }];
     let addresses = SetAddressesRequest { groups };
     let epoch = Some(Epoch { number: 1, candidate: 1 });
     let hello =

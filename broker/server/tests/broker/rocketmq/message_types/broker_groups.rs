@@ -1,7 +1,10 @@
 //! Every call reaches the broker group that it concerns, through any broker.
 
+use mainstay_proto::control::{CheckDrainedRequest, Departure};
+
 use super::*;
 use crate::server;
+use crate::support::{control, until};
 
 /// Receives from all queues of one broker group.
 fn from(broker: &str, topic: &str, wait: Duration) -> ReceiveMessageRequest {
@@ -78,7 +81,7 @@ async fn a_new_broker_group_gets_messages_and_message_groups_stay_where_they_are
         brokers.iter().flat_map(|broker| (0..2).map(|id| ((*broker).to_owned(), id))).collect()
     };
     assert_eq!(routed(&old, "t").await, queues(&["dev-0"]), "clients do not know the new group yet");
-    first.learn_groups_of(&second).await;
+    first.learn_groups_of(&second, Departure::Staying).await;
     for (round, client) in [&new, &old, &new].into_iter().enumerate() {
         assert_eq!(routed(client, "t").await, queues(&["dev-0", "dev-1"]));
         assert_eq!(routed(client, "ordered").await, queues(&["dev-0"]));
@@ -124,4 +127,58 @@ async fn transactions_recalls_and_dead_letters_reach_their_broker_group() {
     for server in servers {
         server.stop().await;
     }
+}
+
+async fn backlog(server: &Server) -> Result<Option<String>, tonic::Status> {
+    let answer = control(server.internal(), None).await.check_drained(CheckDrainedRequest {}).await?;
+    Ok(answer.into_inner().backlog)
+}
+
+async fn assert_waits_for(server: &Server, named: &str) {
+    let found = until("it knows every consumer group", async || backlog(server).await.ok()).await;
+    assert!(found.as_ref().is_some_and(|found| found.contains(named)), "{found:?} does not name {named}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_group_that_leaves_takes_no_messages_and_tells_which_are_still_needed() {
+    let first = server::start().await;
+    first.create_topic_of(TopicKind::Mixed, "t", 1).await;
+    let second = first.start_second_group().await;
+    let client = second.client();
+    let receive = async |group: &str, broker: &str, topic: &str| {
+        let request = ReceiveMessageRequest { group: Some(resource(group)), ..from(broker, topic, LONG) };
+        client.receive(request).await.messages
+    };
+    let later = SystemTime::now() + Duration::from_secs(600);
+    client.send_ok(vec![message("t", "before", "x")]).await;
+    let delayed = client.send_ok(vec![delayed_message("t", "delayed", later)]).await.entries.remove(0);
+    let half = client.send_ok(vec![half_message("t", "half")]).await.entries.remove(0);
+    assert!(backlog(&second).await.is_err(), "it still takes messages");
+
+    second.learn_groups_of(&second, Departure::Draining).await;
+    assert_eq!(routed(&client, "t").await.len(), 2, "consumers must find it");
+    assert_waits_for(&second, "delayed").await;
+    recall(&client, "t", &delayed.recall_handle).await;
+    assert_waits_for(&second, "transactions").await;
+    end(&client, "t", &half.transaction_id, TransactionResolution::Rollback).await;
+    assert_waits_for(&second, "topic 't'").await;
+
+    client.send_ok(vec![message("t", "after", "x")]).await;
+    assert_eq!(in_order(&receive("elsewhere", "dev-0", "t").await), ["after"]);
+    let got = receive("g", "dev-1", "t").await;
+    assert_eq!(in_order(&got), ["before"]);
+    client.acknowledge("g", "t", &[handle(&got[0])]).await;
+    assert_waits_for(&second, "'elsewhere' has not consumed").await;
+    let got = receive("elsewhere", "dev-1", "t").await;
+    move_to_dead_letter_queue(&client, "elsewhere", "t", handle(&got[0])).await;
+    assert_waits_for(&second, "%DLQ%elsewhere").await;
+    let got = receive("g", "dev-1", "%DLQ%elsewhere").await;
+    assert_waits_for(&second, "'g' has not consumed").await;
+    client.acknowledge("g", "%DLQ%elsewhere", &[handle(&got[0])]).await;
+    assert_eq!(backlog(&second).await.unwrap(), None);
+
+    second.learn_groups_of(&second, Departure::Unrouted).await;
+    assert_eq!(routed(&client, "t").await, [("dev-0".to_owned(), 0)]);
+    first.stop().await;
+    second.stop().await;
 }

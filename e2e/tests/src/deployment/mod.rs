@@ -1,17 +1,20 @@
 //! A `BrokerCluster` in its own namespace, with everything that scenarios do to it.
 
+mod credentials;
+
+use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use mainstay_checker::Moment;
 use mainstay_clusters::wait_until;
 use serde::Deserialize;
 use serde_json::Value;
 
+pub use self::credentials::Credentials;
+use crate::log::log;
 use crate::sigkill;
 use crate::world::World;
 
@@ -46,29 +49,6 @@ pub struct Leader {
     pub epoch: u64,
 }
 
-/// Credentials for the client port.
-#[derive(Debug, Clone)]
-pub struct Credentials {
-    access_key: String,
-    /// The file with the secret key.
-    secret_key: PathBuf,
-}
-
-impl Credentials {
-    /// Options for a test client.
-    pub(crate) fn options(&self) -> Result<[String; 2]> {
-        let secret_key = fs::read_to_string(&self.secret_key)?;
-        Ok([format!("--access-key={}", self.access_key), format!("--secret-key={secret_key}")])
-    }
-
-    /// Environment variables for the program `mainstay`.
-    fn add_to(&self, command: &mut Command) {
-        command
-            .env("MAINSTAY_ACCESS_KEY", &self.access_key)
-            .env("MAINSTAY_SECRET_KEY_FILE", &self.secret_key);
-    }
-}
-
 /// A `BrokerCluster` in its own namespace. [`Deployment::remove`] deletes both.
 #[derive(Debug)]
 pub struct Deployment<'w> {
@@ -76,7 +56,8 @@ pub struct Deployment<'w> {
     namespace: String,
     name: String,
     brokers: Vec<String>,
-    secret: PathBuf,
+    /// The environment variable that lets the command line use the internal port.
+    internal_access: Option<(&'static str, PathBuf)>,
 }
 
 impl<'w> Deployment<'w> {
@@ -101,14 +82,14 @@ impl<'w> Deployment<'w> {
             namespace: namespace.to_owned(),
             name: String::new(),
             brokers: Vec::new(),
-            secret: world.results().join(format!("{namespace}.secret")),
+            internal_access: None,
         };
         let object = deployment.get("brokercluster")?;
         let object = object["items"].get(0).context("the manifest has no BrokerCluster")?;
         deployment.name = text(&object["metadata"]["name"]);
         deployment.brokers = broker_names(object);
         let took = deployment.wait_ready(deadline)?;
-        deployment.save_secret()?;
+        deployment.fetch_credentials()?;
         Ok((deployment, took))
     }
 
@@ -139,33 +120,67 @@ impl<'w> Deployment<'w> {
         })
     }
 
+    /// Waits until a condition is false with this reason, and with a message that contains all these texts.
+    pub(crate) fn wait_problem(&self, kind: &str, reason: &str, texts: &[&str]) -> Result<()> {
+        let mut message = String::new();
+        let took =
+            wait_until(&format!("{kind} to say {reason} and {texts:?}"), Duration::from_secs(90), || {
+                let found = condition(&self.get(&format!("brokercluster/{}", self.name))?, kind);
+                message = text(&found["message"]);
+                let fits = found["status"] == "False"
+                    && found["reason"] == reason
+                    && texts.iter().all(|text| message.contains(text));
+                Ok((!fits).then(|| found.to_string()))
+            })?;
+        log(format_args!("after {:.1} s, {kind} says {reason}: {message}", took.as_secs_f64()));
+        Ok(())
+    }
+
     /// Scales the broker groups as users do, and waits until that is done. Returns how long it took.
     pub(crate) fn scale(&mut self, replicas: u32, deadline: Duration) -> Result<Duration> {
-        self.resize(&["scale", &format!("--replicas={replicas}")], deadline)
-    }
-
-    /// Changes the number of broker groups, and waits until that is done. Returns how long it took.
-    pub(crate) fn set_groups(&mut self, groups: u32, deadline: Duration) -> Result<Duration> {
-        let patch = format!("--patch={{\"spec\": {{\"groups\": {groups}}}}}");
-        self.resize(&["patch", "--type=merge", &patch], deadline)
-    }
-
-    fn resize(&mut self, command: &[&str], deadline: Duration) -> Result<Duration> {
-        let object = format!("brokercluster/{}", self.name);
-        let arguments = [&["--namespace", &*self.namespace][..], command, &[&*object]].concat();
-        self.world.cluster().kubectl(&arguments)?;
-        self.brokers = broker_names(&self.get(&object)?);
+        self.edit(&["scale", &format!("--replicas={replicas}")])?;
         self.wait_ready(deadline)
     }
 
     /// Changes fields of the spec, which is JSON, and waits until that is done. Returns how long it took.
     pub(crate) fn change_spec(&mut self, spec: &str, deadline: Duration) -> Result<Duration> {
-        let object = format!("brokercluster/{}", self.name);
-        let patch = format!("{{\"spec\": {spec}}}");
-        let arguments = ["--namespace", &self.namespace, "patch", &object, "--type=merge", "--patch", &patch];
-        self.world.cluster().kubectl(&arguments)?;
-        self.brokers = broker_names(&self.get(&object)?);
+        self.patch_spec(spec)?;
         self.wait_ready(deadline)
+    }
+
+    /// The same without waiting.
+    pub(crate) fn patch_spec(&mut self, spec: &str) -> Result<()> {
+        self.edit(&["patch", "--type=merge", &format!("--patch={{\"spec\": {spec}}}")])
+    }
+
+    fn edit(&mut self, command: &[&str]) -> Result<()> {
+        let object = format!("brokercluster/{}", self.name);
+        self.kubectl(&[command, &[&*object]].concat())?;
+        self.brokers = broker_names(&self.get(&object)?);
+        Ok(())
+    }
+
+    /// Runs kubectl in the namespace of the deployment.
+    pub(crate) fn kubectl(&self, arguments: &[&str]) -> Result<String> {
+        self.world.cluster().kubectl(&[&["--namespace", &*self.namespace][..], arguments].concat())
+    }
+
+    /// Waits until there are as many pods as the spec asks for.
+    pub(crate) fn wait_pod_count(&self) -> Result<()> {
+        wait_until(&format!("{} pods", self.brokers.len()), Duration::from_secs(120), || {
+            let pods = self.processes()?.len();
+            Ok((pods != self.brokers.len()).then(|| format!("there are {pods}")))
+        })
+        .map(drop)
+    }
+
+    /// Identifies the brokers' processes: the uid of each pod, and how often its container has restarted.
+    pub(crate) fn processes(&self) -> Result<BTreeSet<(String, u64)>> {
+        let pods = self.get("pods")?;
+        let restarts =
+            |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0);
+        let pods = pods["items"].as_array().context("kubectl lists no pods")?;
+        Ok(pods.iter().map(|pod| (text(&pod["metadata"]["uid"]), restarts(pod))).collect())
     }
 
     /// The address of one broker's client port, whether it is the leader or not.
@@ -195,7 +210,7 @@ impl<'w> Deployment<'w> {
             command
                 .env("MAINSTAY_ENDPOINT", self.endpoint())
                 .env("MAINSTAY_ADMIN_ENDPOINT", format!("{host}:8082"))
-                .env("MAINSTAY_SECRET_FILE", &self.secret)
+                .envs(self.internal_access.clone())
                 .args(arguments);
             if let Some(user) = user {
                 user.add_to(&mut command);
@@ -259,9 +274,7 @@ impl<'w> Deployment<'w> {
         let object = self.get(&format!("pod/{pod}"))?;
         let killed = sigkill::kill(&text(&object["metadata"]["uid"]), "mainstay-broker")?;
         let arguments = ["delete", "pod", pod, "--grace-period=0", "--force", "--wait=false"];
-        self.world
-            .cluster()
-            .kubectl(&[&["--namespace", self.namespace.as_str()][..], &arguments].concat())?;
+        self.kubectl(&arguments)?;
         Ok(killed)
     }
 
@@ -272,9 +285,7 @@ impl<'w> Deployment<'w> {
         let claim = format!("pvc/data-{pod}");
         let before = text(&self.get(&claim)?["metadata"]["uid"]);
         let arguments = ["delete", &claim, "--wait=false"];
-        self.world
-            .cluster()
-            .kubectl(&[&["--namespace", self.namespace.as_str()][..], &arguments].concat())?;
+        self.kubectl(&arguments)?;
         let killed = self.kill(pod)?;
         wait_until(&format!("a new volume for {pod}"), Duration::from_secs(60), || {
             Ok(match self.get(&claim) {
@@ -343,14 +354,7 @@ impl<'w> Deployment<'w> {
 
     /// An object or a list of objects as JSON.
     pub(crate) fn get(&self, what: &str) -> Result<Value> {
-        let printed = self.world.cluster().kubectl(&[
-            "--namespace",
-            &self.namespace,
-            "get",
-            what,
-            "--output",
-            "json",
-        ])?;
+        let printed = self.kubectl(&["get", what, "--output", "json"])?;
         serde_json::from_str(&printed).with_context(|| format!("parse `kubectl get {what}`"))
     }
 
@@ -360,32 +364,6 @@ impl<'w> Deployment<'w> {
         let cluster = self.world.cluster();
         cluster.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"])?;
         cluster.recycle_volumes()
-    }
-
-    /// The administrator's credentials, from the Secret that the status names.
-    pub(crate) fn administrator(&self) -> Result<Credentials> {
-        let object = self.get(&format!("brokercluster/{}", self.name))?;
-        let secret = text(&object["status"]["administratorSecret"]);
-        ensure!(!secret.is_empty(), "the status names no Secret: {}", object["status"]);
-        let access_key = self.secret_entry(&secret, "username")?;
-        let file = self.world.results().join(format!("{}.administrator", self.namespace));
-        save(&file, &self.secret_entry(&secret, "password")?)?;
-        Ok(Credentials { access_key, secret_key: file })
-    }
-
-    fn save_secret(&self) -> Result<()> {
-        save(&self.secret, &self.secret_entry(&format!("{}-internal", self.name), "token")?)
-    }
-
-    fn secret_entry(&self, secret: &str, key: &str) -> Result<String> {
-        let template = format!("go-template={{{{index .data \"{key}\" | base64decode}}}}");
-        let arguments = ["get", "secret", secret, "--output", &template];
-        let printed = self
-            .world
-            .cluster()
-            .kubectl(&[&["--namespace", self.namespace.as_str()][..], &arguments].concat())?;
-        ensure!(!printed.is_empty(), "the secret {secret} has no {key}");
-        Ok(printed)
     }
 }
 
@@ -399,13 +377,6 @@ fn broker_names(cluster: &Value) -> Vec<String> {
         .flat_map(|group| (0..replicas).map(move |ordinal| (group, ordinal)))
         .map(|(group, ordinal)| format!("{name}-{group}-{ordinal}"))
         .collect()
-}
-
-/// Writes a secret to a file that test clients can read. They run as another user.
-fn save(file: &Path, secret: &str) -> Result<()> {
-    fs::write(file, secret)?;
-    fs::set_permissions(file, fs::Permissions::from_mode(0o644))?;
-    Ok(())
 }
 
 /// A condition in the status of an object, or `Null`.

@@ -1,0 +1,170 @@
+//! Makes planned changes to a deployment while clients run, and finds out what each client has felt of each change.
+//!
+//! A change passes if no request fails, and if no producer pauses much longer than in an undisturbed stretch of the same
+//! run. The history checker judges the whole run.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mainstay_checker::{History, Interval, Moment, Options, Outcome};
+
+use crate::deployment::Deployment;
+use crate::log::log;
+use crate::scenarios::{ROLLOUT, ensure_clean, manifest, namespace};
+use crate::traffic::{Traffic, TrafficOptions};
+use crate::world::{Precision, World};
+
+/// Time limit for one change.
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The languages besides Python.
+const LANGUAGES: [&str; 4] = ["java", "node", "go", "rust"];
+/// Its library sends only once, even on a connection that the broker has closed. Its failures are listed, not counted.
+const WITHOUT_RETRIES: &str = "rust";
+/// Sends per second of each producer.
+const RATE: u32 = 20;
+
+/// Which of the running brokers a change must restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Restarts {
+    /// Pods may be added or removed, but the others keep running.
+    None,
+    Some,
+    All,
+}
+
+/// A deployment with running clients.
+pub(crate) struct Changes<'w> {
+    pub(crate) deployment: Deployment<'w>,
+    traffic: Traffic,
+    /// The first one is undisturbed.
+    stretches: Vec<Stretch>,
+}
+
+struct Stretch {
+    name: String,
+    /// Until every producer had another acknowledgement after the change.
+    time: Range<Moment>,
+    took: Duration,
+}
+
+impl<'w> Changes<'w> {
+    /// Starts brokers and clients, and lets them run undisturbed for some seconds.
+    pub(crate) fn start(world: &'w World, scenario: &str, spec: &str) -> Result<Self> {
+        let (deployment, _) = Deployment::apply(world, &namespace(scenario), &manifest(spec), ROLLOUT)?;
+        let options = TrafficOptions { rate: Some(RATE), in_flight: 1, ..TrafficOptions::default() };
+        deployment.create_topic(&options.topic, 4)?;
+        let mut traffic = Traffic::start(&deployment, &options)?;
+        traffic.wait_acknowledged(1, ROLLOUT)?;
+        if world.precision == Precision::Exact {
+            traffic.add_producer_with_one_address(&deployment, &options)?;
+            for language in LANGUAGES {
+                traffic.add_producer(&deployment, &TrafficOptions { language, ..options.clone() })?;
+            }
+        }
+        let (began, so_far) = (Moment::now(), traffic.acknowledged()?);
+        traffic.wait_acknowledged(so_far + u64::from(5 * RATE), ROLLOUT)?;
+        let mut changes = Self { deployment, traffic, stretches: Vec::new() };
+        changes.end_stretch("undisturbed", began)?;
+        Ok(changes)
+    }
+
+    /// Changes fields of the spec, which is JSON.
+    pub(crate) fn spec(&mut self, name: &str, restarts: Restarts, spec: &str) -> Result<()> {
+        self.make(name, restarts, |deployment| deployment.patch_spec(spec))
+    }
+
+    /// Makes a change, and waits until the cluster is ready again.
+    pub(crate) fn make(
+        &mut self,
+        name: &str,
+        restarts: Restarts,
+        change: impl FnOnce(&mut Deployment<'w>) -> Result<()>,
+    ) -> Result<()> {
+        let (before, began) = (self.deployment.processes()?, Moment::now());
+        change(&mut self.deployment).with_context(|| name.to_owned())?;
+        self.deployment.wait_ready(CHANGE_TIMEOUT).with_context(|| name.to_owned())?;
+        self.end_stretch(name, began)?;
+        let after = self.deployment.processes()?;
+        let found = match before.intersection(&after).count() {
+            0 => Restarts::All,
+            kept if kept == before.len().min(after.len()) => Restarts::None,
+            _ => Restarts::Some,
+        };
+        ensure!(found == restarts, "{name}: restarted brokers: {found:?}, expected: {restarts:?}");
+        Ok(())
+    }
+
+    fn end_stretch(&mut self, name: &str, began: Moment) -> Result<()> {
+        let done = Moment::now();
+        let took = done.since(began);
+        log(format_args!("{name}: done in {:.1} s", took.as_secs_f64()));
+        self.traffic.wait_all_acknowledged_after(done, Duration::from_secs(60))?;
+        let end = Moment::now();
+        // Removed pods may stop after their change, so no time is left out between two changes.
+        if let [_, .., last] = &mut self.stretches[..] {
+            last.time.end = began;
+        }
+        self.stretches.push(Stretch { name: name.to_owned(), time: began..end, took });
+        Ok(())
+    }
+
+    /// Stops the clients, prints a line for each change, judges them, and removes the deployment.
+    pub(crate) fn finish(self) -> Result<()> {
+        let (report, histories) = self.traffic.finish(&Options::default())?;
+        ensure_clean(&report, u64::from(5 * RATE))?;
+        let precision = self.deployment.world().precision;
+        let tolerance = Duration::from_millis(if precision == Precision::Exact { 500 } else { 5000 });
+        let mut felt = Vec::new();
+        for Stretch { name, time, took } in &self.stretches {
+            let mut line = format!("{name:<36} {:>5.1} s", took.as_secs_f64());
+            for history in &histories {
+                let (client, failures) = (client_name(history), failures(history, time));
+                if let Some((pause, usual)) =
+                    longest_pause(history, time).zip(longest_pause(history, &self.stretches[0].time))
+                {
+                    line += &format!("  {client} {:>4} ms", pause.as_millis());
+                    felt.extend(
+                        (pause > usual + tolerance).then(|| format!("{name}: {client} paused for {pause:?}")),
+                    );
+                }
+                if let Some(first) = failures.first() {
+                    line += &format!("  ({client}: {} failed)", failures.len());
+                    let counts = precision == Precision::Exact && client != WITHOUT_RETRIES;
+                    felt.extend(counts.then(|| format!("{name}: a request of {client} failed: {first}")));
+                }
+            }
+            log(line);
+        }
+        ensure!(felt.is_empty(), "clients have felt the changes:\n    {}", felt.join("\n    "));
+        self.deployment.remove()
+    }
+}
+
+fn client_name(history: &History) -> &str {
+    match history.client.name.rsplit_once("-orders-").map_or("", |(_, role)| role) {
+        "producer" => "python",
+        role => role.trim_end_matches("-producer"),
+    }
+}
+
+/// The longest time between two acknowledged sends that overlaps this time. `None` for a consumer.
+fn longest_pause(history: &History, time: &Range<Moment>) -> Option<Duration> {
+    let acknowledged = history.sends.iter().filter(|send| send.outcome.ok().is_some());
+    let mut moments: Vec<Moment> = acknowledged.filter_map(|send| send.call.completed).collect();
+    moments.sort_unstable();
+    let pauses = moments.windows(2).filter(|pair| pair[1] > time.start && pair[0] < time.end);
+    pauses.map(|pair| pair[1].since(pair[0])).max()
+}
+
+/// The errors of all sends, receives and acknowledgements that ended in this time.
+fn failures<'a>(history: &'a History, time: &Range<Moment>) -> Vec<&'a str> {
+    fn failure<'a, T>(call: &Interval, outcome: &'a Outcome<T>) -> Option<(Moment, &'a str)> {
+        let (Outcome::Failed(error) | Outcome::Unknown(error)) = outcome else { return None };
+        Some((call.completed?, error))
+    }
+    let sends = history.sends.iter().filter_map(|send| failure(&send.call, &send.outcome));
+    let receives = history.receives.iter().filter_map(|receive| failure(&receive.call, &receive.outcome));
+    let acks = history.acks.iter().filter_map(|ack| failure(&ack.call, &ack.outcome));
+    sends.chain(receives).chain(acks).filter(|(at, _)| time.contains(at)).map(|(_, error)| error).collect()
+}

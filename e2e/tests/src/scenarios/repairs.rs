@@ -1,0 +1,67 @@
+//! Somebody deletes or changes the objects of a cluster while messages flow, and at last the `BrokerCluster` itself.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use mainstay_clusters::wait_until;
+
+use super::{Scenario, Scope, THREE_REPLICAS, manifest};
+use crate::changes::{Changes, Restarts};
+use crate::deployment::Deployment;
+use crate::world::World;
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "repairs",
+    description: "deleted and changed objects return within seconds, and orphans are adopted without a restart",
+    scope: Scope::Measured,
+    run,
+};
+
+/// Far below the 60 s after which the operator applies a spec anyway.
+const MENDED: Duration = Duration::from_secs(20);
+
+fn run(world: &World) -> Result<()> {
+    let mut changes = Changes::start(world, SCENARIO.name, THREE_REPLICAS)?;
+    changes.make("four objects deleted", Restarts::None, |deployment| {
+        let config =
+            deployment.kubectl(&["get", "configmaps", "--selector=mainstay.dev/group", "--output=name"])?;
+        for object in ["service/orders-0", "pdb/orders-0", config.trim(), "statefulset/orders-0"] {
+            deployment.kubectl(&["delete", object, "--cascade=orphan"])?;
+            wait_field(deployment, object, "metadata.ownerReferences[0].name", "orders")?;
+        }
+        Ok(())
+    })?;
+    changes.make("Service changed", Restarts::None, |deployment| {
+        deployment.kubectl(&[
+            "patch",
+            "service/orders-peers",
+            r#"--patch={"spec": {"publishNotReadyAddresses": false}}"#,
+        ])?;
+        wait_field(deployment, "service/orders-peers", "spec.publishNotReadyAddresses", "true")
+    })?;
+    changes.make("orphans adopted", Restarts::None, |deployment| {
+        deployment.kubectl(&["delete", "brokercluster/orders", "--cascade=orphan"])?;
+        let metadata = format!("metadata: {{namespace: {}, ", deployment.namespace());
+        world.cluster().apply(&manifest(THREE_REPLICAS).replace("metadata: {", &metadata))?;
+        wait_field(deployment, "statefulset/orders-0", "metadata.ownerReferences[0].name", "orders")
+    })?;
+    changes.make("bad image taken back", Restarts::Some, |deployment| {
+        deployment.patch_spec(r#"{"image": "mainstay-broker:missing", "imagePullPolicy": "Never"}"#)?;
+        deployment.wait_problem("Ready", "BrokersNotReady", &["orders-0-", "mainstay-broker:missing"])?;
+        deployment.patch_spec(r#"{"image": "mainstay-broker:dev", "imagePullPolicy": "IfNotPresent"}"#)
+    })?;
+    changes.finish()
+}
+
+fn wait_field(deployment: &Deployment<'_>, object: &str, field: &str, value: &str) -> Result<()> {
+    wait_until(&format!("{field} of {object} to be {value}"), MENDED, || {
+        let found = deployment.kubectl(&[
+            "get",
+            object,
+            "--ignore-not-found",
+            &format!("--output=jsonpath={{.{field}}}"),
+        ])?;
+        Ok((found != value).then(|| format!("it is '{found}'")))
+    })
+    .map(drop)
+}
