@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::schema::absent_or;
 
-/// What happens to the volumes when the cluster is deleted.
+/// Whether the volumes are kept when the cluster is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum WhenDeleted {
     /// They are kept, and a new cluster of the same name uses them again.
@@ -39,7 +39,7 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "absent_or::<String>", length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// What happens to the volumes when the cluster is deleted.
+    /// Whether the volumes are kept when the cluster is deleted.
     #[serde(default)]
     pub when_deleted: WhenDeleted,
     /// How long messages are kept, consumed or not.

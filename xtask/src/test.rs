@@ -21,7 +21,7 @@ use parallel::Lane;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// What to test; by default everything
+    /// The parts to test; by default everything
     parts: Vec<Part>,
     /// Leave out Kubernetes and planted bugs
     #[arg(long, conflicts_with_all = ["all", "parts"])]

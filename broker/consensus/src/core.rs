@@ -87,7 +87,7 @@ impl Core {
         // The last remaining voter may still be bound by a lease that it gave to a leader which has since left the
         // group.
         let led_alone = alone && hard.voted_epoch.leader() == Some(config.node);
-        let free = led_alone || hard.voted_epoch == Epoch::ZERO || planted(Fault::ForgetPromise);
+        let free = led_alone || hard.voted_epoch == Epoch::ZERO || planted(Fault::IgnoreLeaseAfterRestart);
         let lease_until = if free { now } else { now.plus(config.timing.lease) };
         let mut jitter = Jitter::new(config.seed ^ config.node.get());
         let election_at = if alone { now } else { now.plus(jitter.within(&config.timing.election)) };
@@ -264,7 +264,7 @@ impl Core {
         if epoch > self.hard.voted_epoch {
             self.hard.voted_epoch = epoch;
             self.note_epoch(epoch);
-            if !planted(Fault::ForgetGrant) {
+            if !planted(Fault::VoteBeforeStoring) {
                 out.push(Action::StoreHardState(self.hard));
             }
         }

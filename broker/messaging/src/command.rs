@@ -335,13 +335,13 @@ pub struct CopyForward {
     /// The timestamp of the original record's batch.
     pub stored_at: Timestamp,
     /// The entries in the state that refer to the current record.
-    pub places: Vec<MessagePlace>,
+    pub places: Vec<MessageLocation>,
     pub message: Publish,
 }
 
 /// An entry in the state that refers to a stored message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MessagePlace {
+pub enum MessageLocation {
     /// An entry of a queue. This may be a dead-letter queue.
     Queued {
         topic: Revision,

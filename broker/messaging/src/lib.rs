@@ -30,7 +30,7 @@ pub use clock::{ClockStep, LogClock};
 pub use codec::{DecodeError, MessageRecord};
 pub use command::{
     Ack, ChangeInvisible, Check, Command, CopyForward, CreateGroup, CreateTopic, DeadLetter, Decision,
-    DeleteGroup, DeleteTopic, Encoding, EndTransaction, Filter, MessageKind, MessagePlace, NoteChecks,
+    DeleteGroup, DeleteTopic, Encoding, EndTransaction, Filter, MessageKind, MessageLocation, NoteChecks,
     Publish, QueueSelection, RaiseFeatures, RaiseVersion, Recall, Receive, ReleaseDue, ResetGroup, ResetTo,
     SetOffset, SyncMetadata, Trim,
 };

@@ -136,7 +136,7 @@ impl State {
         let Some(view) = self.view(group, topic) else { return 0 };
         let tags = view.topic.tags.resolve(filter);
         let mut found = 0;
-        let mut look = |queue: u32| {
+        let mut count_ready = |queue: u32| {
             let Some(index) = view.topic.queues.get(queue as usize) else { return };
             let left = most - found;
             found += match view.cursor(queue) {
@@ -145,8 +145,8 @@ impl State {
             };
         };
         match queues {
-            QueueSelection::All => (0..view.topic.queues.len() as u32).for_each(&mut look),
-            QueueSelection::Only(queues) => queues.iter().for_each(|queue| look(queue.0)),
+            QueueSelection::All => (0..view.topic.queues.len() as u32).for_each(&mut count_ready),
+            QueueSelection::Only(queues) => queues.iter().for_each(|queue| count_ready(queue.0)),
         }
         found
     }

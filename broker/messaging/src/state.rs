@@ -18,7 +18,7 @@ use crate::queues::publish::{DEDUPLICATION_LIMITS, DeduplicationKey, StoredTarge
 use crate::queues::tags::TagTable;
 use crate::retention::copy_forward::CopiedMessages;
 use crate::scheduled::delayed::DelayedMessages;
-use crate::scheduled::half_messages::Halves;
+use crate::scheduled::half_messages::HalfMessages;
 use crate::scheduled::transactions::{ENDED_LIMITS, TransactionEnd};
 use crate::topics::Topic;
 use crate::types::names::{GroupName, TopicName};
@@ -49,7 +49,7 @@ pub struct State {
     pub(crate) topic_names: foldhash::HashMap<Revision, TopicName>,
     pub(crate) groups: foldhash::HashMap<GroupName, GroupState>,
     pub(crate) delayed: DelayedMessages,
-    pub(crate) halves: Halves,
+    pub(crate) halves: HalfMessages,
     /// Transactions that ended recently, so that repeated decisions get the same answer.
     pub(crate) ended_transactions: Window<PendingId, TransactionEnd>,
     /// Ids of recently published messages, to detect duplicates.
@@ -72,7 +72,7 @@ impl State {
             topic_names: foldhash::HashMap::default(),
             groups: foldhash::HashMap::default(),
             delayed: DelayedMessages::default(),
-            halves: Halves::default(),
+            halves: HalfMessages::default(),
             ended_transactions: Window::new(ENDED_LIMITS),
             recent_ids: Window::new(DEDUPLICATION_LIMITS),
             copies: CopiedMessages::default(),

@@ -63,7 +63,7 @@ faults! {
         /// A state file replaces the old one before it is synced to the disk.
         RenameUnsynced,
         /// The checkpoint says durable before the fdatasync.
-        EarlyMark,
+        EarlyCheckpoint,
         /// The writer reports a batch durable before the fdatasync.
         ReportBeforeFsync,
         /// Data that can be read after a restart is believed to be durable and not written again.
@@ -73,23 +73,23 @@ faults! {
         /// The checksum of a batch is not compared.
         SkipChecksum,
         /// A truncation begins without the checkpoint that lets recovery complete it.
-        ForgetCut,
+        SkipTruncationCheckpoint,
         /// The prefix of the log is truncated without storing the new log start offset.
-        ForgetBase,
+        LeaveLogStartUnstored,
     }
     Consensus {
         /// A batch commits with one copy fewer than the write quorum.
         SmallWriteQuorum,
         /// A candidate wins an election with one vote too few.
-        SmallGrantQuorum,
+        SmallElectionQuorum,
         /// A follower accepts batches of a leader from an older epoch.
         AcceptStaleEpoch,
         /// A member votes for a candidate whose log is behind.
-        GrantToStaleLog,
+        VoteForStaleLog,
         /// A vote is sent before it is stored.
-        ForgetGrant,
+        VoteBeforeStoring,
         /// A restarted follower ignores the lease that it may have given to a leader.
-        ForgetPromise,
+        IgnoreLeaseAfterRestart,
         /// A leader serves after its lease has expired.
         ServeAfterLease,
         /// A lease starts when the answer arrives, not when the heartbeat was sent.
@@ -107,7 +107,7 @@ faults! {
         /// A delayed append with fewer batches truncates later ones, even if they are committed.
         TruncateCommitted,
         /// A member votes as usual although it has lost acknowledged entries.
-        GrantAfterLoss,
+        VoteAfterLoss,
         /// A member that lost entries counts as caught up before its leader knows of the loss.
         CatchUpEarly,
         /// A leader still counts the copies that a member has lost.
@@ -123,7 +123,7 @@ faults! {
     }
     Forced {
         /// A forced promotion does not wait for the lease that this node has given to another leader.
-        PromoteWithinPromise,
+        PromoteWithinLease,
         /// The divergent tail of a deposed leader is discarded instead of quarantined.
         DiscardTail,
     }
@@ -153,7 +153,7 @@ faults! {
         /// A rollback delivers the half message.
         CommitRolledBack,
         /// A message enters the dead-letter queue twice.
-        BuryTwice,
+        DeadLetterTwice,
         /// A message enters the dead-letter queue one attempt too early.
         OneAttemptLess,
         /// A leader trusts its own wall clock, even if it jumps or all others disagree.
@@ -165,13 +165,13 @@ faults! {
         /// A leader accepts and delivers messages without holding the lease.
         IgnoreLease,
         /// The voted epoch is not stored although the core asked for it.
-        LeaveGrantUnstored,
+        LeaveVoteUnstored,
         /// A tail that the core wants quarantined is discarded.
         LeaveTailUnsaved,
         /// A send with an unknown outcome is reported as not stored.
         TellUnknownAsRefused,
         /// The prefix of the log is truncated without a snapshot that covers it.
-        ForgetUncovered,
+        TruncateUncovered,
         /// A replica whose log is reset does not record the loss of acknowledged entries.
         ResetUncounted,
         /// The marker of a snapshot transfer is cleared when the transfer starts.
@@ -185,7 +185,7 @@ faults! {
         /// A replica does not notice that its log is gone.
         MissLostLog,
         /// A leader never releases due messages.
-        NeverElapse,
+        NeverReleaseDue,
         /// A broker group keeps the topics that the metadata group has deleted.
         KeepDeletedTopics,
         /// A leader that has refused messages for lack of space never accepts any again.
@@ -193,7 +193,7 @@ faults! {
     }
     Operator {
         /// The operator gives a lease to a leader while that of the previous leader may still run.
-        VouchTwice,
+        OverlappingLeases,
         /// The operator orders a promotion while a lease that it has given may still run.
         PromoteEarly,
         /// An order reuses the epoch of the previous order.

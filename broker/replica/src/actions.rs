@@ -24,7 +24,7 @@ impl Replica {
 
     fn execute_one(&mut self, action: Action, now: Instant) -> Result<(), String> {
         match action {
-            Action::StoreHardState(_) if planted(Fault::LeaveGrantUnstored) => {}
+            Action::StoreHardState(_) if planted(Fault::LeaveVoteUnstored) => {}
             Action::StoreHardState(state) => {
                 let stored = self.jobs.blocking(|| self.hard_state_file.store(&state.encode()));
                 stored.map_err(|error| format!("cannot store the voted epoch: {error}"))?;

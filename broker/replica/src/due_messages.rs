@@ -19,7 +19,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 impl Replica {
     /// Proposes the release of due messages.
     pub(super) fn release_due_messages(&mut self, now: Instant) {
-        if planted(Fault::NeverElapse) {
+        if planted(Fault::NeverReleaseDue) {
             return;
         }
         let in_flight = self.releasing_since.is_some_and(|since| now < since + RETRY_AFTER);

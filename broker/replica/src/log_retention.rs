@@ -101,7 +101,7 @@ impl Replica {
     /// Deletes old segments that are not needed by a message, a restart or a connected follower. A follower that is
     /// further behind gets a snapshot.
     pub(super) fn truncate_log_prefix(&self) {
-        let covered = if planted(Fault::ForgetUncovered) {
+        let covered = if planted(Fault::TruncateUncovered) {
             Some(self.applied)
         } else {
             self.snapshots.truncatable_through()

@@ -61,11 +61,12 @@ fn refused(name: &str, wanted: &str, error: &kube::Error) -> Refusal {
 
 fn growing(claim: &PersistentVolumeClaim, wanted: &str) -> Refusal {
     let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let told = conditions.filter_map(|condition| condition.message.as_deref()).find(|text| !text.is_empty());
+    let reported =
+        conditions.filter_map(|condition| condition.message.as_deref()).find(|text| !text.is_empty());
     let has = capacity(claim).unwrap_or("an unknown size");
     let mut message = format!("{} grows from {has} to {wanted}", claim.name_any());
-    if let Some(told) = told {
-        message += &format!(": {told}");
+    if let Some(reported) = reported {
+        message += &format!(": {reported}");
     }
     Refusal { reason: reason::VOLUMES_TOO_SMALL, message }
 }

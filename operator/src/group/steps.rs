@@ -86,7 +86,7 @@ fn start(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
             broker(member, BrokerRequest::GrantLease { epoch, as_of_clock_ms, duration })
         }
         Action::StepDown { member, to, timeout } => {
-            info!(member, heir = %to, "requesting a leadership transfer");
+            info!(member, successor = %to, "requesting a leadership transfer");
             broker(member, BrokerRequest::StepDown { to: *to, timeout: *timeout })
         }
         Action::ChangeMembership { member, change, reason } => {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::resources::{first_group, first_group_of, new_set, plan};
 
-/// What the next version must respect, once Kubernetes has created this revision of the StatefulSet.
+/// The constraints on the next version, once Kubernetes has created this revision of the StatefulSet.
 fn existing(set: &Value, revision: &str) -> Existing {
     let mut set: DynamicObject = serde_json::from_value(set.clone()).expect("has metadata");
     set.metadata.generation = Some(1);

@@ -1,4 +1,4 @@
-//! What the rules get to know about a pod.
+//! The observed state of a pod.
 
 use k8s_openapi::api::core::v1::Pod;
 use mainstay_operator::group::{decide::observed::PodState, host::Revision, pods::describe};

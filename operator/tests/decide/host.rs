@@ -15,7 +15,7 @@ use mainstay_operator::group::{
 
 use crate::groups::at;
 
-/// What happens to a call.
+/// The outcome of a call.
 pub(crate) enum Reaction {
     Answer,
     Fail(CallError),

@@ -148,10 +148,10 @@ fn known_detector(fault: Fault) -> Option<Suite> {
 /// The test that noticed the fault last time. If it no longer does, all other tests run.
 fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
     match fault {
-        Fault::SkipFsync | Fault::EarlyMark | Fault::ForgetCut => {
+        Fault::SkipFsync | Fault::EarlyCheckpoint | Fault::SkipTruncationCheckpoint => {
             (STORAGE, "crash_points", "a_power_cut_at_any_change_loses_nothing_durable")
         }
-        Fault::ForgetBase => {
+        Fault::LeaveLogStartUnstored => {
             (STORAGE, "crash_points", "a_power_cut_at_any_change_of_a_long_log_loses_nothing_durable")
         }
         Fault::RetryFsync | Fault::TrustPageCache => {
@@ -163,19 +163,19 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         Fault::ForgetFolderSync | Fault::RenameUnsynced => (STORAGE, "data_folder", FOLDER),
         Fault::CutDamage | Fault::SkipChecksum => (STORAGE, "recovery", FLIPPED),
         Fault::CountLost => (CONSENSUS, "model", "scopes::raft_3_only_copy_lost"),
-        Fault::CatchUpEarly | Fault::GrantAfterLoss => {
+        Fault::CatchUpEarly | Fault::VoteAfterLoss => {
             (CONSENSUS, "model", "scopes::raft_3_copy_of_a_commit_lost")
         }
         Fault::LeaveAsyncEarly => (CONSENSUS, "model", "scopes::three_members_change_from_async"),
         Fault::PromoteDuringChange => (CONSENSUS, "model", "scopes::three_members_change_to_async"),
-        Fault::PromoteWithinPromise | Fault::DiscardTail => (CONSENSUS, "simulation", ASYNC),
+        Fault::PromoteWithinLease | Fault::DiscardTail => (CONSENSUS, "simulation", ASYNC),
         Fault::AnswerEarly => (PROCESSES, PROCESSES, "leader_cut_off"),
         Fault::FifoOvertakes
         | Fault::StoreTwice
         | Fault::DeliverEarly
         | Fault::IgnoreRecall
         | Fault::CommitRolledBack
-        | Fault::BuryTwice
+        | Fault::DeadLetterTwice
         | Fault::OneAttemptLess
         | Fault::ResetUncounted
         | Fault::ClearMarkerEarly
@@ -183,7 +183,7 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         | Fault::TrimUnconsumed
         | Fault::KeepOverriddenState
         | Fault::MissLostLog
-        | Fault::NeverElapse
+        | Fault::NeverReleaseDue
         | Fault::KeepDeletedTopics
         | Fault::RefuseForEver => (WHOLE_GROUPS, "simulation", FRESH_SEEDS),
         Fault::BelieveOneClock => {
@@ -193,7 +193,7 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         Fault::TellUnknownAsRefused => {
             (BROKER, "raft", "requests_in_flight_when_leadership_is_lost_have_an_unknown_outcome")
         }
-        Fault::ForgetUncovered => (BROKER, "snapshots", SNAPSHOTS[0]),
+        Fault::TruncateUncovered => (BROKER, "snapshots", SNAPSHOTS[0]),
         Fault::IgnoreLease => {
             (BROKER, "operator_orders", "in_async_mode_a_leader_without_followers_needs_the_operators_lease")
         }
@@ -202,7 +202,7 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
             "operator_orders",
             "a_forced_promotion_quarantines_what_the_old_leader_had_not_replicated",
         ),
-        Fault::LeaveGrantUnstored => {
+        Fault::LeaveVoteUnstored => {
             (BROKER, "disk", "a_vote_survives_a_power_cut_although_its_epoch_is_not_in_the_log")
         }
         other => match other.component() {
@@ -290,7 +290,7 @@ mod tests {
         let first = |fault| suites_for(fault, None).next().expect("a suite");
         assert_eq!(first(Fault::CutDamage).kind, SuiteKind::Property);
         assert_eq!(first(Fault::IgnoreLease).kind, SuiteKind::Unit);
-        assert_eq!(first(Fault::ForgetGrant).env, RUNS);
+        assert_eq!(first(Fault::VoteBeforeStoring).env, RUNS);
     }
 
     #[test]

@@ -21,9 +21,9 @@ struct ReportJson {
     same_boot: bool,
     may_miss_acknowledged: bool,
     segments: Vec<SegmentJson>,
-    torn_tail: Option<PlaceJson>,
+    torn_tail: Option<LocationJson>,
     unfinished: Vec<&'static str>,
-    damage: Vec<PlaceJson>,
+    damage: Vec<LocationJson>,
     snapshots: Vec<u64>,
     quarantined_records: u64,
     set_aside: Vec<PathBuf>,
@@ -41,7 +41,7 @@ struct SegmentJson {
 }
 
 #[derive(Debug, Serialize)]
-struct PlaceJson {
+struct LocationJson {
     path: PathBuf,
     offset: Option<u64>,
     what: String,
@@ -60,7 +60,7 @@ impl From<&SegmentReport> for SegmentJson {
     }
 }
 
-impl From<&Finding> for PlaceJson {
+impl From<&Finding> for LocationJson {
     fn from(finding: &Finding) -> Self {
         Self { path: finding.path.clone(), offset: finding.offset, what: finding.what.clone() }
     }
@@ -80,13 +80,13 @@ impl ReportJson {
             same_boot: report.same_boot,
             may_miss_acknowledged: report.incomplete,
             segments: report.segments.iter().map(SegmentJson::from).collect(),
-            torn_tail: report.torn_tail.as_ref().map(|torn| PlaceJson {
+            torn_tail: report.torn_tail.as_ref().map(|torn| LocationJson {
                 path: torn.segment.clone(),
                 offset: Some(torn.offset),
                 what: torn.what.to_string(),
             }),
             unfinished: report.unfinished.clone(),
-            damage: report.damage.iter().map(PlaceJson::from).collect(),
+            damage: report.damage.iter().map(LocationJson::from).collect(),
             snapshots: report.snapshots.iter().map(|snapshot| snapshot.base.last.index.0).collect(),
             quarantined_records: report.quarantined.iter().map(|file| file.records).sum(),
             set_aside: report.corrupt_suffixes.clone(),

@@ -43,8 +43,8 @@ fn waiting_for(expected: &NewMembership, leader: &StatusResponse) -> String {
             "waiting for quorums of the old and the new members to commit it (version {version})"
         );
     }
-    let newcomers = leader.members.iter().filter(|member| member.part() == Part::Newcomer);
-    let lines: Vec<String> = newcomers
+    let learners = leader.members.iter().filter(|member| member.part() == Part::Newcomer);
+    let lines: Vec<String> = learners
         .map(|member| {
             let heard = if member.heard_ms_ago.is_some() { "" } else { ", not heard from yet" };
             let (node, has) = (hex(member.node_id), member.persisted_index);

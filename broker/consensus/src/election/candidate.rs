@@ -268,7 +268,7 @@ impl Core {
                     self.give_up(Problem::Overtaken { epoch, highest: self.highest }, now);
                 } else if let (true, Some((node, last))) = (all_answered, campaign.ahead) {
                     self.give_up(Problem::Behind { epoch, node, last }, now);
-                } else if (now >= self.follower_lease.until() || planted(Fault::PromoteWithinPromise))
+                } else if (now >= self.follower_lease.until() || planted(Fault::PromoteWithinLease))
                     && (all_answered || now >= answers_until)
                     && (self.integrity.caught_up || has_won)
                 {
@@ -296,7 +296,7 @@ impl Core {
 
     /// Whether this node has enough votes: an election quorum, or all members if some of them are catching up.
     fn has_won(&self, campaign: &Campaign) -> bool {
-        let small = usize::from(planted(Fault::SmallGrantQuorum));
+        let small = usize::from(planted(Fault::SmallElectionQuorum));
         let voted = |node| node == self.node() || campaign.votes.contains(&node);
         let has_quorum = self
             .membership()

@@ -39,7 +39,7 @@ impl Core {
         if !would_vote {
             self.campaign_soon_if_better(&request, now);
         }
-        let counts = self.integrity.caught_up || planted(Fault::GrantAfterLoss);
+        let counts = self.integrity.caught_up || planted(Fault::VoteAfterLoss);
         let response = VoteResponse {
             epoch: request.epoch,
             pre_vote: request.pre_vote,
@@ -61,7 +61,7 @@ impl Core {
         if request.forced && self.membership().mode() == Mode::Async {
             return true;
         }
-        (request.last >= self.log.last() || planted(Fault::GrantToStaleLog))
+        (request.last >= self.log.last() || planted(Fault::VoteForStaleLog))
             && !self.follower_lease.blocks(request.released, now)
             && !self.remains_in_charge(request, now)
     }

@@ -16,7 +16,7 @@ const BOUND: u64 = 20_000_000;
 /// How much time passes at once if no core waits for anything.
 const IDLE: u64 = 100_000;
 /// How long the operator waits for a leader before it orders a campaign.
-const PATIENCE: u64 = 1_500_000;
+const TIMEOUT: u64 = 1_500_000;
 
 /// Ends all faults and lets time pass until a serving node has committed a new proposal.
 pub(crate) fn recovers(mut world: World, hasher: &mut StateHasher) -> Checked {
@@ -93,7 +93,7 @@ impl SensibleOperator {
             return Ok(());
         }
         let since = *self.leaderless_since.get_or_insert(world.now);
-        if world.now < since + PATIENCE {
+        if world.now < since + TIMEOUT {
             return Ok(());
         }
         self.leaderless_since = None;

@@ -95,7 +95,7 @@ impl Checks {
     }
 
     pub(crate) fn became_leader(&mut self, node: &Node, epoch: Epoch) {
-        let leader = (node.id, node.life);
+        let leader = (node.id, node.incarnation);
         if *self.leaders.entry(epoch).or_insert(leader) != leader {
             violated!("one-leader-per-epoch", "epoch {epoch} has a second leader, {}", node.id);
         }

@@ -18,7 +18,7 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) core: Option<Core>,
     /// Counts starts, so that events for an earlier process are recognised.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     booted: u64,
     /// Clock rate in parts per thousand of true time.
     rate: u64,
@@ -59,7 +59,7 @@ impl Node {
         Self {
             id,
             core: None,
-            life: 0,
+            incarnation: 0,
             booted: 0,
             rate: 1000,
             base: whole(first),
@@ -90,7 +90,7 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self, plan: &Plan, now: u64, seed: u64, rate: u64) {
-        self.life += 1;
+        self.incarnation += 1;
         self.booted = now;
         self.rate = rate;
         self.log = self.disk.clone();
@@ -114,7 +114,7 @@ impl Node {
     pub(crate) fn crash(&mut self) {
         self.core = None;
         self.leads = None;
-        self.life += 1;
+        self.incarnation += 1;
         self.disk_queue.clear();
         self.log.clear();
         self.applied.clear();

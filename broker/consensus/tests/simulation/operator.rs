@@ -77,7 +77,13 @@ impl World {
         self.operator.leaseholder = Some((view.epoch, self.now + WAIT));
         let node = &self.nodes[*at];
         let until = node.local(self.now).plus(Duration::from_micros(LEASE));
-        let lease = SimEvent::Lease { node: *at, life: node.life, epoch: view.epoch, until, sent: self.now };
+        let lease = SimEvent::Lease {
+            node: *at,
+            incarnation: node.incarnation,
+            epoch: view.epoch,
+            until,
+            sent: self.now,
+        };
         let delay = if self.calm { MILLI } else { self.rng.between(1, self.plan.order_delay) };
         self.after(delay, lease);
     }

@@ -20,9 +20,9 @@ use crate::snapshots::SnapshotTransfer;
 pub(crate) enum SimEvent {
     Deliver { to: usize, from: NodeId, message: Message },
     Disconnect { node: usize, peer: NodeId },
-    Wake { node: usize, life: u64 },
-    DiskDone { node: usize, life: u64 },
-    Reported { node: usize, life: u64, last: EntryId },
+    Wake { node: usize, incarnation: u64 },
+    DiskDone { node: usize, incarnation: u64 },
+    Reported { node: usize, incarnation: u64, last: EntryId },
     Restart { node: usize },
     Propose,
     Fault,
@@ -34,7 +34,7 @@ pub(crate) enum SimEvent {
     SnapshotEnded { node: usize, to: NodeId, epoch: Epoch },
     Operate,
     Order { node: usize, forced: bool, epoch: u64, valid: u64 },
-    Lease { node: usize, life: u64, epoch: Epoch, until: Moment, sent: u64 },
+    Lease { node: usize, incarnation: u64, epoch: Epoch, until: Moment, sent: u64 },
 }
 
 pub(crate) struct World {
@@ -121,12 +121,14 @@ impl World {
         match event {
             SimEvent::Deliver { to, from, message } => self.step(to, Event::Message { from, message }),
             SimEvent::Disconnect { node, peer } => self.step(node, Event::Disconnected { peer }),
-            SimEvent::Wake { node, life } if self.nodes[node].life == life => {
+            SimEvent::Wake { node, incarnation } if self.nodes[node].incarnation == incarnation => {
                 self.nodes[node].wake_at = u64::MAX;
                 self.step(node, Event::Tick);
             }
-            SimEvent::DiskDone { node, life } if self.nodes[node].life == life => self.disk_done(node),
-            SimEvent::Reported { node, life, last } if self.nodes[node].life == life => {
+            SimEvent::DiskDone { node, incarnation } if self.nodes[node].incarnation == incarnation => {
+                self.disk_done(node)
+            }
+            SimEvent::Reported { node, incarnation, last } if self.nodes[node].incarnation == incarnation => {
                 self.nodes[node].reported = self.nodes[node].reported.max(last.index.0);
                 self.step(node, Event::Persisted { last });
             }
@@ -152,7 +154,9 @@ impl World {
                 };
                 self.step(node, Event::Order(order));
             }
-            SimEvent::Lease { node, life, epoch, until, sent } if self.nodes[node].life == life => {
+            SimEvent::Lease { node, incarnation, epoch, until, sent }
+                if self.nodes[node].incarnation == incarnation =>
+            {
                 let late = self.nodes[node].local(self.now).since(self.nodes[node].local(sent));
                 let from_arrival = self.plan.bug == Some(Bug::LeaseFromArrival);
                 let until = if from_arrival { until.plus(late) } else { until };
@@ -409,13 +413,13 @@ impl World {
     fn enqueue(&mut self, at: usize, op: DiskOp) {
         let took = self.rng.between(0, self.plan.disk);
         let node = &mut self.nodes[at];
-        let life = node.life;
+        let incarnation = node.incarnation;
         // One sync covers everything that is queued, so delays do not add up, but the order stays.
         node.disk_free_at = node.disk_free_at.max(self.now + took);
         let (done, last) = (node.disk_free_at - self.now, node.entry(node.last_index()));
         let appends = matches!(op, DiskOp::Append(_));
         node.disk_queue.push_back(op);
-        self.after(done, SimEvent::DiskDone { node: at, life });
+        self.after(done, SimEvent::DiskDone { node: at, incarnation });
         if appends {
             let early = self.plan.bug == Some(Bug::PersistEarly);
             let lag = if !self.calm && self.rng.chance(100) { self.rng.between(0, 50 * MILLI) } else { 0 };
@@ -423,7 +427,7 @@ impl World {
             let report_at = if early { self.now } else { node.disk_free_at } + lag;
             node.report_free_at = node.report_free_at.max(report_at);
             let delay = node.report_free_at - self.now;
-            self.after(delay, SimEvent::Reported { node: at, life, last });
+            self.after(delay, SimEvent::Reported { node: at, incarnation, last });
         }
     }
 
@@ -452,8 +456,8 @@ impl World {
         let due = node.true_time(core.next_wakeup()).max(self.now);
         if due < node.wake_at && due < self.now + 100 * crate::plan::SECOND {
             node.wake_at = due;
-            let life = node.life;
-            self.after(due + slow - self.now, SimEvent::Wake { node: at, life });
+            let incarnation = node.incarnation;
+            self.after(due + slow - self.now, SimEvent::Wake { node: at, incarnation });
         }
     }
 }

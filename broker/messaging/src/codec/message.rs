@@ -6,7 +6,7 @@ use mainstay_record::{LogIndex, RecordId, Timestamp};
 
 use super::metadata::{topic_kind, topic_kind_code};
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
-use crate::command::{CopyForward, Encoding, MessageKind, MessagePlace, Publish};
+use crate::command::{CopyForward, Encoding, MessageKind, MessageLocation, Publish};
 use crate::topics::TopicKind;
 use crate::types::{QueueId, QueueOffset, Revision};
 
@@ -142,18 +142,18 @@ pub(super) fn encode_copy(copy: &CopyForward, out: &mut BytesMut) {
     out.put_number(copy.places.len() as u64);
     for place in &copy.places {
         match place {
-            MessagePlace::Queued { topic, queue, offset } => {
+            MessageLocation::Queued { topic, queue, offset } => {
                 out.put_u8(QUEUED);
                 out.put_number(topic.0);
                 out.put_number(queue.0.into());
                 out.put_number(offset.0);
             }
-            MessagePlace::Delayed { topic, deliver_at } => {
+            MessageLocation::Delayed { topic, deliver_at } => {
                 out.put_u8(DELAYED);
                 out.put_number(topic.0);
                 out.put_number(deliver_at.0);
             }
-            MessagePlace::Half => out.put_u8(HALF),
+            MessageLocation::Half => out.put_u8(HALF),
         }
     }
     encode(&copy.message, out);
@@ -168,7 +168,7 @@ struct Origin {
     first: RecordId,
     from: RecordId,
     stored_at: Timestamp,
-    places: Vec<MessagePlace>,
+    places: Vec<MessageLocation>,
 }
 
 fn copy_origin(input: &mut Reader<'_>) -> Result<Origin, DecodeError> {
@@ -176,16 +176,16 @@ fn copy_origin(input: &mut Reader<'_>) -> Result<Origin, DecodeError> {
     let (first, from) = (record()?, record()?);
     let stored_at = Timestamp(input.number("time of publishing")?);
     let places = input.list(PLACE, |input| match input.byte(PLACE)? {
-        QUEUED => Ok(MessagePlace::Queued {
+        QUEUED => Ok(MessageLocation::Queued {
             topic: Revision(input.number(PLACE)?),
             queue: QueueId(input.number32(PLACE)?),
             offset: QueueOffset(input.number(PLACE)?),
         }),
-        DELAYED => Ok(MessagePlace::Delayed {
+        DELAYED => Ok(MessageLocation::Delayed {
             topic: Revision(input.number(PLACE)?),
             deliver_at: Timestamp(input.number(PLACE)?),
         }),
-        HALF => Ok(MessagePlace::Half),
+        HALF => Ok(MessageLocation::Half),
         _ => Err(DecodeError::Invalid(PLACE)),
     })?;
     Ok(Origin { first, from, stored_at, places })

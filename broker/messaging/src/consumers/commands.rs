@@ -93,7 +93,7 @@ impl State {
             let Some(index) = dead_letter_queue.queues.first_mut() else { return };
             let message = Indexed { record, stored_at: now, tag, message_group: None, body: message.body };
             index.push(message, &mut dead_letter_queue.tags);
-            if planted(Fault::BuryTwice) {
+            if planted(Fault::DeadLetterTwice) {
                 index.push(message, &mut dead_letter_queue.tags);
             }
         }

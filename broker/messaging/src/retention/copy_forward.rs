@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use mainstay_record::{LogIndex, RecordId};
 
-use crate::command::{CopyForward, MessagePlace};
+use crate::command::{CopyForward, MessageLocation};
 use crate::outcome::Outcome;
 use crate::scheduled::delayed::DelayedMessage;
 use crate::state::State;
@@ -17,7 +17,7 @@ use crate::types::{QueueId, QueueOffset, Revision};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptMessage {
     pub record: RecordId,
-    pub places: Vec<MessagePlace>,
+    pub places: Vec<MessageLocation>,
 }
 
 /// Copied delayed and half messages: the original record for each current record, and vice versa.
@@ -74,12 +74,12 @@ impl State {
         let mut places = 0;
         for place in &copy.places {
             let moved = match *place {
-                MessagePlace::Queued { topic, queue, offset } => {
+                MessageLocation::Queued { topic, queue, offset } => {
                     let topic = self.topic_names.get(&topic).and_then(|name| self.topics.get_mut(name));
                     let index = topic.and_then(|topic| topic.queues.get_mut(queue.0 as usize));
                     index.is_some_and(|index| index.move_body(offset.0, from, record))
                 }
-                MessagePlace::Delayed { topic, deliver_at } => {
+                MessageLocation::Delayed { topic, deliver_at } => {
                     match self.delayed.take(deliver_at, from, topic) {
                         Some(delayed) => {
                             self.copies.moved(from, record, topic);
@@ -88,7 +88,7 @@ impl State {
                         None => false,
                     }
                 }
-                MessagePlace::Half => match self.halves.remove(from) {
+                MessageLocation::Half => match self.halves.remove(from) {
                     Some(half) => {
                         self.copies.moved(from, record, half.topic);
                         self.halves.insert(record, half);
@@ -105,7 +105,7 @@ impl State {
     /// Messages in batches up to `through` that are still needed, with up to `most` entries that refer to them. Skips
     /// parts of the state without such messages.
     pub fn kept_through(&self, through: LogIndex, most: usize) -> Vec<KeptMessage> {
-        let mut kept: BTreeMap<RecordId, Vec<MessagePlace>> = BTreeMap::new();
+        let mut kept: BTreeMap<RecordId, Vec<MessageLocation>> = BTreeMap::new();
         // Sorted, because the order of the map differs between replicas.
         let mut topics: Vec<_> = self.topics.values().collect();
         topics.sort_unstable_by_key(|topic| topic.topic.revision);
@@ -117,11 +117,11 @@ impl State {
             })
         });
         let queued = queued
-            .map(|(body, (topic, queue, offset))| (body, MessagePlace::Queued { topic, queue, offset }));
+            .map(|(body, (topic, queue, offset))| (body, MessageLocation::Queued { topic, queue, offset }));
         let delayed = self.delayed.stored_through(through).map(|delayed| {
-            (delayed.record, MessagePlace::Delayed { topic: delayed.topic, deliver_at: delayed.at })
+            (delayed.record, MessageLocation::Delayed { topic: delayed.topic, deliver_at: delayed.at })
         });
-        let halves = self.halves.stored_through(through).map(|record| (record, MessagePlace::Half));
+        let halves = self.halves.stored_through(through).map(|record| (record, MessageLocation::Half));
         for (record, place) in queued.chain(delayed).chain(halves).take(most) {
             kept.entry(record).or_default().push(place);
         }

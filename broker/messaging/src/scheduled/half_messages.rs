@@ -69,7 +69,7 @@ impl Half {
 pub(crate) type ByRecord = BTreeMap<RecordId, Half>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Halves {
+pub(crate) struct HalfMessages {
     /// Shared with frozen states, and copied before the next change.
     by_record: Arc<ByRecord>,
     /// When to check the half messages that have checks left.
@@ -78,7 +78,7 @@ pub(crate) struct Halves {
     drops: BTreeSet<(Timestamp, RecordId)>,
 }
 
-impl Halves {
+impl HalfMessages {
     pub(crate) const fn by_record(&self) -> &Arc<ByRecord> {
         &self.by_record
     }

@@ -52,7 +52,7 @@ impl State {
 
     fn freeze_scheduled(&self, items: &mut Vec<Item>) {
         items.extend(self.delayed.runs().cloned().map(Item::Delayed));
-        items.push(Item::Halves(self.halves.by_record().clone()));
+        items.push(Item::HalfMessages(self.halves.by_record().clone()));
         let expired = |first: usize, n: usize| if n == 0 { first } else { 0 };
         let (parts, first) = self.ended_transactions.parts();
         items.extend(parts.cloned().enumerate().map(|(n, part)| Item::Ended(part, expired(first, n))));

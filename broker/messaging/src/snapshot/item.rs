@@ -71,7 +71,7 @@ pub(super) enum Item {
     /// One item per message.
     Delayed(Arc<Vec<DelayedMessage>>),
     /// One item per message.
-    Halves(Arc<ByRecord>),
+    HalfMessages(Arc<ByRecord>),
     /// One item per transaction, without the given number of expired entries.
     Ended(Arc<Part<PendingId, TransactionEnd>>, usize),
     /// One item per message id, without the given number of expired entries.
@@ -160,7 +160,7 @@ impl Item {
                 put_locked_groups(locked_groups, out);
             }
             Self::Delayed(delayed) => delayed.iter().for_each(|delayed| scheduled::put_delayed(delayed, out)),
-            Self::Halves(halves) => {
+            Self::HalfMessages(halves) => {
                 halves.iter().for_each(|(record, half)| scheduled::put_half(*record, half, out));
             }
             Self::Ended(part, expired) => {

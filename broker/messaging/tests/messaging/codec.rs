@@ -5,7 +5,7 @@ use mainstay_messaging::{
     Ack, ChangeInvisible, ChangeUser, Check, Command, ConsumerGroup, CopyForward, CreateGroup, CreateTopic,
     CreateUser, DeadLetter, Decision, DecodeError, DeleteGroup, DeleteTopic, DeleteUser, DeliveryOrder,
     Encoding, EndTransaction, FeatureLevel, Filter, FilterResults, GroupName, MAX_RETRY_DELAY_MS,
-    MAX_RETRY_DELAYS, MessageKind, MessagePlace, Metadata, MetadataChanges, NoteChecks, Outcome, Publish,
+    MAX_RETRY_DELAYS, MessageKind, MessageLocation, Metadata, MetadataChanges, NoteChecks, Outcome, Publish,
     PublishTarget, QueueCount, QueueId, QueueOffset, QueueSelection, RaiseFeatures, RaiseVersion, Recall,
     RecallHandle, ReceiptHandle, Receive, ReleaseDue, ResetGroup, ResetTo, RetryPolicy, Revision, Rights,
     SetOffset, StartPosition, SyncMetadata, Topic, TopicKind, TopicName, TransactionId, Trim, User, UserName,
@@ -243,11 +243,13 @@ fn copy() -> impl Strategy<Value = Command> {
         || (any::<u64>(), any::<u32>()).prop_map(|(index, slot)| RecordId { index: LogIndex(index), slot });
     let queued = (any::<u64>(), any::<u32>(), any::<u64>()).prop_map(|(topic, queue, offset)| {
         let (topic, queue, offset) = (Revision(topic), QueueId(queue), QueueOffset(offset));
-        MessagePlace::Queued { topic, queue, offset }
+        MessageLocation::Queued { topic, queue, offset }
     });
-    let delayed = (any::<u64>(), any::<u64>())
-        .prop_map(|(topic, at)| MessagePlace::Delayed { topic: Revision(topic), deliver_at: Timestamp(at) });
-    let places = vec(prop_oneof![queued, delayed, Just(MessagePlace::Half)], 0..5);
+    let delayed = (any::<u64>(), any::<u64>()).prop_map(|(topic, at)| MessageLocation::Delayed {
+        topic: Revision(topic),
+        deliver_at: Timestamp(at),
+    });
+    let places = vec(prop_oneof![queued, delayed, Just(MessageLocation::Half)], 0..5);
     (record(), record(), any::<u64>(), places, publish()).prop_map(
         |(first, from, stored_at, places, message)| {
             let Command::Publish(message) = message else { panic!("{message:?}") };

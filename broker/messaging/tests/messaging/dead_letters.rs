@@ -140,7 +140,7 @@ fn trimmed_dead_letters_do_not_need_the_old_log() {
 fn the_retry_delay_of_the_group_is_the_minimum() {
     let mut log = log_with(17, RetryPolicy::Customized(vec![100, 2000]));
     log.publish(0, None);
-    let put_off = |log: &mut Log, invisible_ms| {
+    let change_visibility = |log: &mut Log, invisible_ms| {
         let handle = log.receive(receive(1))[0].handle;
         let (group, topic, by) = (group(GROUP), topic(TOPIC), String::new());
         let change = ChangeInvisible { group, topic, handle, invisible_ms, at_least_retry_delay: true, by };
@@ -149,7 +149,7 @@ fn the_retry_delay_of_the_group_is_the_minimum() {
         log.wait(due);
         due
     };
-    let waits = [0, 0, 5000].map(|invisible_ms| put_off(&mut log, invisible_ms));
+    let waits = [0, 0, 5000].map(|invisible_ms| change_visibility(&mut log, invisible_ms));
     assert_eq!(waits, [100, 2000, 5000]);
 }
 

@@ -293,20 +293,20 @@ mod tests {
         let end = Instant::now() + Duration::from_secs(60);
         applied.send_replace(LogIndex(2));
         updates.mark_seen();
-        let patience = Duration::from_secs(20);
+        let timeout = Duration::from_secs(20);
         assert!(
             tokio::time::timeout(5 * MIN_SCAN_INTERVAL, updates.wait(end)).await.is_err(),
             "nothing has changed"
         );
         let begun = Instant::now();
         applied.send_replace(LogIndex(3));
-        tokio::time::timeout(patience, updates.wait(end)).await.expect("a batch was applied");
+        tokio::time::timeout(timeout, updates.wait(end)).await.expect("a batch was applied");
         assert!(begun.elapsed() >= MIN_SCAN_INTERVAL, "one scan reads several new messages");
         updates.mark_seen();
         views.send_replace(view(false));
-        tokio::time::timeout(patience, updates.wait(end)).await.expect("the view has changed");
+        tokio::time::timeout(timeout, updates.wait(end)).await.expect("the view has changed");
         updates.mark_seen();
-        tokio::time::timeout(patience, updates.wait(Instant::now() + MIN_SCAN_INTERVAL))
+        tokio::time::timeout(timeout, updates.wait(Instant::now() + MIN_SCAN_INTERVAL))
             .await
             .expect("the time is up");
     }

@@ -274,7 +274,7 @@ impl LogCore {
         if !self.dirty {
             return Ok(());
         }
-        if planted(Fault::EarlyMark) {
+        if planted(Fault::EarlyCheckpoint) {
             self.checkpoint.write(self.checkpoint_at(self.tail.end()))?;
         }
         if !planted(Fault::SkipFsync) {

@@ -242,7 +242,7 @@ impl Reader {
         if index.changes == plan.changes
             && let Some(segment) = index.segments.iter_mut().find(|s| s.header.salt == plan.header.salt)
         {
-            tracing::warn!(index = %file.path().display(), why, "rebuilt a damaged index from its segment");
+            tracing::warn!(index = %file.path().display(), reason = why, "rebuilt a damaged index from its segment");
             segment.entries = Entries::Memory(Arc::new(entries));
             drop(index);
             if let Err(error) = remove_if_there(self.pool.fs(), file.path()) {

@@ -27,7 +27,7 @@ impl LogCore {
         // Messages may have been copied forward from these segments, and the copies must survive a power failure.
         self.sync_written()?;
         let stored = StoredBase { base, resetting: false };
-        let result = match planted(Fault::ForgetBase) {
+        let result = match planted(Fault::LeaveLogStartUnstored) {
             true => Ok(()),
             false => stored.store(&*self.fs, &self.folder, self.group),
         };

@@ -56,7 +56,7 @@ impl LogCore {
         }
         let truncation = PendingTruncation { segment: point.header.base, offset: point.offset };
         let durable = point.end.min(self.checkpoint.current().durable);
-        if !planted(Fault::ForgetCut) {
+        if !planted(Fault::SkipTruncationCheckpoint) {
             let intent = Checkpoint { truncation: Some(truncation), ..self.checkpoint_at(durable) };
             self.checkpoint.store(intent)?;
         }

@@ -358,7 +358,7 @@ fn a_log_stays_incomplete_until_it_is_set_complete() {
         // A clean shutdown survives a power failure.
         let fs = fs.crash_with(Unsynced::Lost);
         assert!(!opened(&fs, flush).1.incomplete);
-        // What matters is how the log was written, not how it is opened now.
+        // Recovery depends on how the log was written, not on how it is opened now.
         let fs = fs.crash_with(Unsynced::Lost);
         assert_eq!(opened(&fs, Flush::Sync).1.incomplete, is_lazy);
     }

@@ -323,8 +323,8 @@ fn consuming(recorder: &mut Recorder) {
         ..receive(TOPIC, 2)
     });
     let revision = recorder.state.topic("ranked").map(|topic| topic.revision).expect("it is there");
-    let judged = (0..4).map(|at| (QueueId(0), QueueOffset(at), at % 2 == 0));
-    let filter = Filter::Evaluated(FilterResults::new(revision, judged));
+    let results = (0..4).map(|at| (QueueId(0), QueueOffset(at), at % 2 == 0));
+    let filter = Filter::Evaluated(FilterResults::new(revision, results));
     recorder.receive(Receive { filter, ..receive("ranked", 4) });
     let attempt_id = Some("attempt".to_owned());
     recorder.receive(Receive { group: group("in-line"), attempt_id, ..receive("lined", 3) });

@@ -22,8 +22,8 @@ pub(super) struct NewMessage {
 fn message_group(topic: &Topic, context: &mut Context<'_>) -> (String, QueueId) {
     let (group, groups) = (context.plan.group, context.plan.groups);
     let places =
-        (0..).map(|number| format!("lane-{number}")).map(|lane| (topic.queue_for(&lane, groups), lane));
-    let mut own = places.filter(|((home, _), _)| *home == group).map(|((_, queue), lane)| (lane, queue));
+        (0..).map(|number| format!("lane-{number}")).map(|name| (topic.queue_for(&name, groups), name));
+    let mut own = places.filter(|((home, _), _)| *home == group).map(|((_, queue), name)| (name, queue));
     let chosen = context.rng.below(MESSAGE_GROUPS) as usize;
     own.nth(chosen).unwrap_or_else(|| panic!("{topic:?} has no message group here"))
 }

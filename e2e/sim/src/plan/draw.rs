@@ -69,7 +69,7 @@ impl Plan {
         if stresses_truncation {
             plan.stress_truncation(rng);
         }
-        if bug == Some(Bug::ForgetUncovered) {
+        if bug == Some(Bug::TruncateUncovered) {
             // Frequent snapshots would hide the bug.
             plan.snapshot_every = 4096 * 1024;
         }
@@ -98,7 +98,7 @@ impl Plan {
             };
         }
         match bug {
-            Some(Bug::NeverElapse) => plan.topics = vec![TopicKind::Delay],
+            Some(Bug::NeverReleaseDue) => plan.topics = vec![TopicKind::Delay],
             Some(bug) if bug.component() != Component::Messaging => {}
             _ => {
                 plan.draw_topics(rng);
@@ -245,7 +245,7 @@ impl Plan {
 
 /// Whether the bug only shows when a leader cannot renew its lease.
 const fn needs_lease_faults(bug: Bug) -> bool {
-    matches!(bug, Bug::IgnoreLease | Bug::VouchTwice)
+    matches!(bug, Bug::IgnoreLease | Bug::OverlappingLeases)
 }
 
 /// Whether the bug only shows when the members change.
@@ -257,7 +257,7 @@ const fn needs_membership_changes(bug: Bug) -> bool {
 const fn needs_truncation(bug: Bug) -> bool {
     matches!(
         bug,
-        Bug::ForgetUncovered
+        Bug::TruncateUncovered
             | Bug::ResetUncounted
             | Bug::ClearMarkerEarly
             | Bug::DropResetTail

@@ -21,7 +21,7 @@ fn an_acknowledgement_before_the_fdatasync_is_caught() {
 
 #[test]
 fn a_vote_that_is_not_stored_is_caught() {
-    assert_eq!(failed_check(Kind::Raft, Bug::LeaveGrantUnstored, 20), "stored-before-sent");
+    assert_eq!(failed_check(Kind::Raft, Bug::LeaveVoteUnstored, 20), "stored-before-sent");
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn serving_after_the_lease_has_expired_is_caught() {
 
 #[test]
 fn two_operator_leases_at_once_are_caught() {
-    assert_eq!(failed_check(Kind::Async, Bug::VouchTwice, 200), "one-lease-holder");
+    assert_eq!(failed_check(Kind::Async, Bug::OverlappingLeases, 200), "one-lease-holder");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn an_ignored_failure_of_an_fdatasync_is_caught() {
 
 #[test]
 fn truncating_a_prefix_without_a_snapshot_is_caught() {
-    failed_check(Kind::Raft, Bug::ForgetUncovered, 200);
+    failed_check(Kind::Raft, Bug::TruncateUncovered, 200);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_state_with_truncated_entries_is_caught() {
 
 #[test]
 fn delayed_messages_that_are_never_released_are_caught() {
-    assert_eq!(failed_check(Kind::Raft, Bug::NeverElapse, 5), "delayed-messages-released");
+    assert_eq!(failed_check(Kind::Raft, Bug::NeverReleaseDue, 5), "delayed-messages-released");
 }
 
 #[test]

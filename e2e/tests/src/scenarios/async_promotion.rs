@@ -22,7 +22,7 @@ pub(super) const POD_DELETED: Scenario = Scenario {
 };
 
 pub(super) const TAIL_NOT_REPLICATED: Scenario = Scenario {
-    name: "async_tail_unshipped",
+    name: "async_tail_unreplicated",
     description: "Async, three replicas: messages that an isolated leader did not replicate are quarantined",
     scope: Scope::Cluster,
     run: |world| with_deployment(world, TAIL_NOT_REPLICATED.name, tail_not_replicated),

@@ -54,10 +54,10 @@ fn fill_volumes(deployment: &Deployment<'_>) -> Result<()> {
     traffic.wait_acknowledged(100, ROLLOUT)?;
     // All small volumes share one file system.
     let filler = volume(deployment, "orders-0-0")?.with_file_name("filler");
-    let told = fill(&filler)
+    let reported = fill(&filler)
         .and_then(|()| deployment.wait_problem("Writable", "NotEnoughDiskSpace", &["orders-0-"]));
     fs::remove_file(filler)?;
-    told?;
+    reported?;
     traffic.wait_acknowledged_after(Moment::now(), ROLLOUT)?;
     deployment.kubectl(&["wait", "--for=condition=Writable", "brokercluster/orders"])?;
     ensure_clean(&traffic.finish(&Options::default())?.0, 100)

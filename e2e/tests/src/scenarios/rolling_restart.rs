@@ -58,10 +58,10 @@ fn run(world: &World) -> Result<()> {
     for history in histories.iter().filter(|history| !history.sends.is_empty()) {
         let name = &history.client.name;
         let pause = longest_pause(slice::from_ref(history)).context("a client has sent one message only")?;
-        let told = format!("{name}: longest pause {:.2} s", pause.length().as_secs_f64());
-        log(&told);
+        let reported = format!("{name}: longest pause {:.2} s", pause.length().as_secs_f64());
+        log(&reported);
         if pause.length() >= LONGEST_PAUSE {
-            too_long.push(told);
+            too_long.push(reported);
         }
     }
     ensure!(too_long.is_empty(), "clients were cut off: {}", too_long.join("; "));

@@ -54,7 +54,7 @@ impl Existing {
             .as_str()
     }
 
-    /// Whether the StatefulSet has to be created anew, because the spec names another storage class.
+    /// Whether the StatefulSet has to be re-created, because the spec names another storage class.
     pub fn has_other_class(&self, plan: &Plan) -> bool {
         self.volume_claim_templates.is_some()
             && self.storage_class() != plan.spec.storage.storage_class_name.as_deref()

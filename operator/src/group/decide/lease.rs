@@ -27,7 +27,7 @@ pub fn grant(observed: &Observed, leader: Leader<'_>, memory: &mut Memory, now: 
     let report = observed.member(leader.member)?.report.as_ref()?;
     let last = memory.granted_lease.as_ref();
     let renewal = last.is_some_and(|lease| lease.node == leader.node && lease.epoch == leader.epoch);
-    if !renewal && !may_grant_first(observed, leader, memory, now) && !planted(Fault::VouchTwice) {
+    if !renewal && !may_grant_first(observed, leader, memory, now) && !planted(Fault::OverlappingLeases) {
         return None;
     }
     let until = report.received.plus(LEASE_DURATION);
@@ -57,7 +57,7 @@ fn may_grant_first(observed: &Observed, leader: Leader<'_>, memory: &Memory, now
 
 /// Whether every lease that this or an earlier operator may have granted has expired.
 pub fn all_expired(observed: &Observed, memory: &Memory, now: Moment) -> bool {
-    all_expired_except(observed, None, memory, now) || planted(Fault::VouchTwice)
+    all_expired_except(observed, None, memory, now) || planted(Fault::OverlappingLeases)
 }
 
 fn all_expired_except(observed: &Observed, leader: Option<Leader<'_>>, memory: &Memory, now: Moment) -> bool {

@@ -87,11 +87,11 @@ pub fn next_action(
     if memory.voters.replication.replicas == 1 {
         return evict(outdated_leader, last_eviction, memory, now);
     }
-    hand_over(observed, leader?, memory, now)
+    transfer_leadership(observed, leader?, memory, now)
 }
 
 /// Asks the leader to transfer the leadership to the most advanced member that stays, unless it was asked a moment ago.
-pub(super) fn hand_over(
+pub(super) fn transfer_leadership(
     observed: &Observed,
     leader: Leader<'_>,
     memory: &mut Memory,

@@ -123,7 +123,7 @@ fn next(
         return Err("the new pods are being recorded".to_owned());
     }
     if !voters.contains(&leader.node) {
-        let transfer = rollout::hand_over(observed, leader, memory, now);
+        let transfer = rollout::transfer_leadership(observed, leader, memory, now);
         return transfer.map(Some).ok_or_else(|| hands_over(leader.member));
     }
     let change = MembershipChange { version: report.membership_version, voters, mode };

@@ -85,7 +85,7 @@ enum Section {
     Queues,
     Subscriptions,
     Delayed,
-    Halves,
+    HalfMessages,
     Ended,
     RecentIds,
     Copies,
@@ -162,8 +162,8 @@ impl Builder {
             (DELAYED, at) if at > Section::Start && at <= Section::Delayed => {
                 self.pending(Section::Delayed, input)
             }
-            (HALF, at) if at > Section::Start && at <= Section::Halves => {
-                self.pending(Section::Halves, input)
+            (HALF, at) if at > Section::Start && at <= Section::HalfMessages => {
+                self.pending(Section::HalfMessages, input)
             }
             (ENDED, at) if at > Section::Start && at <= Section::Ended => self.pending(Section::Ended, input),
             (RECENT_ID, at) if at > Section::Start && at <= Section::RecentIds => {

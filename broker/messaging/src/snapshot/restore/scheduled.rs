@@ -14,7 +14,7 @@ impl Builder {
         self.at = at;
         match at {
             Section::Delayed => self.delayed(input),
-            Section::Halves => self.half(input),
+            Section::HalfMessages => self.half(input),
             Section::Ended => self.ended(input),
             _ => self.recent_id(input),
         }
