@@ -145,9 +145,8 @@ impl Replica {
     /// Whether some member lacks messages that were copied forward and committed with a write quorum of one. A failover
     /// could lose these messages if their old records were deleted.
     fn has_unreplicated_copies(&self) -> bool {
-        let membership = &self.view.membership;
-        let one_copy_commits = membership.write_quorum() == 1 || membership.can_lose_commits();
-        one_copy_commits && self.view.members.iter().any(|member| member.matched < self.copy_schedule.last)
+        self.view.membership.one_copy_commits()
+            && self.view.members.iter().any(|member| member.matched < self.copy_schedule.last)
     }
 
     /// The last batch that all connected followers have.

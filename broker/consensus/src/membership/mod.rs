@@ -133,6 +133,11 @@ impl Membership {
         self.voters.is_async() || self.leaves_async()
     }
 
+    /// Whether a committed entry may exist on a single replica.
+    pub fn one_copy_commits(&self) -> bool {
+        self.write_quorum() == 1 || self.can_lose_commits()
+    }
+
     /// Whether a change from Async to another mode is under way.
     pub(crate) fn leaves_async(&self) -> bool {
         !self.voters.is_async() && self.old.as_ref().is_some_and(Voters::is_async)

@@ -66,9 +66,7 @@ pub(super) fn copies_elsewhere(
 /// Whether a single copy is enough to commit, or was until the change that is under way.
 fn one_copy_commits(membership: &Membership) -> bool {
     let before = membership.replaces();
-    membership.write_quorum() == 1
-        || membership.can_lose_commits()
-        || before.is_some_and(|before| before.write_quorum() == 1)
+    membership.one_copy_commits() || before.is_some_and(|before| before.write_quorum() == 1)
 }
 
 /// Records that an incomplete log may lack acknowledged entries. A replica without others cannot catch up with anyone,

@@ -231,8 +231,7 @@ impl Disk {
         self.record_lost_log()?;
         // With a write quorum of one, no other replica may have the rest of this log.
         let first = self.recovered.base.last.index;
-        let one_copy_commits = membership.write_quorum() == 1 || membership.can_lose_commits();
-        let quarantine_after = one_copy_commits.then_some(first);
+        let quarantine_after = membership.one_copy_commits().then_some(first);
         self.marker
             .set(&UnfinishedTransfer { log_base: LogBase::default(), membership: Some(membership) })?;
         self.reset_log(quarantine_after);

@@ -39,7 +39,7 @@ impl Broker {
             return;
         }
         let leads = self.reader.view.borrow().role == Role::Leader;
-        if leads && context.plan.members() > 1 {
+        if leads && self.view(context.now).is_some_and(|view| view.membership.members() != [self.id()]) {
             drop(self.order(Event::StepDown { to: None }));
             self.shutdown = Shutdown::TransferringLeadership { until: context.now.plus(TRANSFER_TIMEOUT) };
         } else {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstay_consensus::{Membership, Mode, Timing};
 use mainstay_messaging::{Retention, TopicKind};
 use mainstay_planted::{Component, Fault as Bug};
-use mainstay_record::{GroupId, NodeId};
+use mainstay_record::{GroupId, NodeId, majority};
 use mainstay_storage::Flush;
 
 use super::{Fault, Kind, NetworkPlan, Plan, trial_membership};
@@ -66,6 +66,7 @@ impl Plan {
             membership,
         };
         let stresses_truncation = rng.chance(300) || bug.is_some_and(needs_truncation);
+        let all_faults = plan.faults.clone();
         if stresses_truncation {
             plan.stress_truncation(rng);
         }
@@ -111,6 +112,10 @@ impl Plan {
             let mut separate = Rng::new(rng.clone().next());
             if stresses_truncation {
                 plan.limit_disks(&mut separate);
+                // Full disks and snapshot transfers also meet the faults that make them rare.
+                if separate.chance(300) {
+                    plan.faults.extend(all_faults);
+                }
             }
             // An SQL filter accepts every message that cannot be read at that moment.
             let unreadable = [Fault::FailedRead, Fault::Damage];
@@ -212,7 +217,7 @@ impl Plan {
     /// in mode Async that has lost a volume may need the operator to promote a replica, which no other mode allows. The
     /// mode of two replicas never changes.
     fn may_change_mode(&self) -> bool {
-        let majority = self.members() / 2 + 1;
+        let majority = majority(self.members());
         let loses_volume = self.faults.contains(&Fault::LoseVolume);
         self.members() > 2
             && self.membership.write_quorum() <= majority

@@ -5,7 +5,7 @@ use mainstay_consensus::{Membership, Mode};
 use mainstay_crds::cluster::Mode as SpecMode;
 use mainstay_operator::group::decide::action::{MembershipChange, NewMode};
 use mainstay_operator::group::host::BrokerRequest;
-use mainstay_record::NodeId;
+use mainstay_record::{NodeId, majority};
 
 use super::{World, new_disk};
 use crate::api::spec_mode;
@@ -83,7 +83,7 @@ impl World {
             _ => &[SpecMode::Sync, SpecMode::Raft],
         };
         let mode = self.rng.pick(modes);
-        let majority = self.plan.members() / 2 + 1;
+        let majority = majority(self.plan.members());
         self.change_spec(|spec| {
             spec.mode = mode;
             spec.min_in_sync = (mode == SpecMode::Sync).then_some(majority as i32);
