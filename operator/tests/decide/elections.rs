@@ -126,3 +126,18 @@ fn too_few_replicas_block_a_sync_election_and_one_event_reports_it() {
     let again = decide(&observed, &decision.memory, at(30_000));
     assert_eq!((orders(&again), events(&again)), (vec![], vec![]));
 }
+
+#[test]
+fn a_pair_gets_a_leader_although_its_new_voter_still_takes_itself_for_a_learner() {
+    let (mut observed, mut memory) = converged(SYNC, 2);
+    let restarted = observed.members[0].report.as_mut().expect("answers");
+    (restarted.role, restarted.leader, restarted.serving) = (Role::Follower, None, false);
+    restarted.membership_version += 1;
+    observed.members[1].report = Some(report(7, Role::Learner));
+    let ordered = (10..30).find_map(|second| {
+        let decision = decide(&observed, &memory, at(second * 1000));
+        memory = decision.memory.clone();
+        orders(&decision).pop()
+    });
+    assert_eq!(ordered.map(|(_, member, _)| member).as_deref(), Some("orders-0-0"));
+}

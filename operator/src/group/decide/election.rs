@@ -4,7 +4,7 @@
 //! - an order has a higher epoch than every epoch that any broker reports;
 //! - it supersedes the newest recorded order and never repeats it;
 //! - a healthy leader is not replaced, and a planned leadership transfer is not disturbed;
-//! - a leader that refuses the operator's credentials are not replaced while its followers hear it;
+//! - a leader that refuses the operator's credentials is not replaced while its followers hear it;
 //! - in Async mode, no replica is promoted while a granted lease may still be valid, while all other members hear a
 //!   leader that only the operator cannot reach, or while a member refuses the operator's credentials.
 

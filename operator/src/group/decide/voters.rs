@@ -62,7 +62,8 @@ impl Voters {
         };
         // In mode Sync, an election waits for a quorum of them, and members that have left would never make it full.
         let left = if matches!(mode, Mode::Sync { .. }) { learners(observed) } else { 0 };
-        let replicas = pods.saturating_sub(left).max(1);
+        // A new voter takes itself for a learner until it has a leader, but there is never less than a write quorum.
+        let replicas = pods.saturating_sub(left).max(newest.map_or(1, |report| report.write_quorum.max(1)));
         Self { version: 0, replication: Replication { replicas, mode }, nodes: Vec::new() }
     }
 
