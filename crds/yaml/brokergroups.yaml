@@ -61,6 +61,13 @@ spec:
                         address:
                           description: Host and port that clients get in routes.
                           type: string
+                        departure:
+                          description: Absent unless the group leaves the cluster.
+                          enum:
+                          - Draining
+                          - Unrouted
+                          - Deleting
+                          type: string
                         members:
                           description: Every broker that exists or is wanted.
                           items:
@@ -263,7 +270,7 @@ spec:
                     role:
                       description: |-
                         Bootstrapping, Follower, Candidate, Leader, Learner (not a voter yet, or not any more), Fenced, Unreachable,
-                        or Unauthenticated (it refuses the operator's token).
+                        or Unauthenticated (it refuses the operator's credentials).
                       type: string
                   required:
                   - pod

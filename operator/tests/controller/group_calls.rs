@@ -127,7 +127,8 @@ async fn the_newest_event_that_explains_a_failure_is_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_get_orders_and_forced_memberships() {
     let group = FakeGroup::start("orders-0", 3, 1, "secret").await;
-    let brokers = Brokers::new(tokens("secret"), group.port);
+    let group = &group;
+let brokers = Brokers::new(tokens("secret"), group.port);
     let call = |ordinal: usize, request: BrokerRequest| {
         let (brokers, name) = (&brokers, group.pod(ordinal));
         async move { brokers.call(&name, &group.ip(ordinal).to_string(), request).await }

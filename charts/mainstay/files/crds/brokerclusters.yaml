@@ -130,8 +130,8 @@ spec:
               groups:
                 default: 1
                 description: >-
-                  Number of broker groups, each with its own leader. Groups can be added, but not
-                  removed yet.
+                  Number of broker groups, each with its own leader. Groups can be added, and
+                  those can be removed again.
                 format: int32
                 maximum: 64.0
                 minimum: 1.0
@@ -150,6 +150,31 @@ spec:
                 - IfNotPresent
                 - Never
                 type: string
+              internal:
+                default: {}
+                description: How brokers, operator and command line prove who they are.
+                properties:
+                  authentication:
+                    description: |-
+                      MutualTls or Token. Absent: MutualTls for a new cluster or with `secretName`; otherwise it stays as it is. A change
+                      restarts each broker twice.
+                    enum:
+                    - MutualTls
+                    - Token
+                    type: string
+                  secretName:
+                    description: |-
+                      A Secret with `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. The certificate must be for servers
+                      and clients, with CLUSTER-peers.NAMESPACE.svc as its first DNS name. Absent: the operator issues and renews one.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: internal.secretName must be the name of a Secret in the same namespace
+                  rule: "!has(self.secretName) || self.secretName.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')"
+                - message: internal.secretName is for internal.authentication MutualTls only
+                  rule: "!has(self.secretName) || !has(self.authentication) || self.authentication == 'MutualTls'"
               replicas:
                 default: 3
                 description: Brokers in each group, which is the number of copies of every message.
@@ -179,7 +204,7 @@ spec:
                     minimum: 2.0
                     type: integer
                   mode:
-                    description: "Absent: None with one replica, Raft with more. Can be changed from and to None."
+                    description: "Absent: None with one replica, Raft with more. Can be changed while the cluster runs."
                     enum:
                     - None
                     - Async
@@ -292,12 +317,14 @@ spec:
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     type: string
                   storageClassName:
-                    description: "Absent: the default class of the Kubernetes cluster. Cannot be changed."
+                    description: |-
+                      Brokers with a volume of another class get a new one, one after the other. Absent: new volumes have the default
+                      class of the Kubernetes cluster, and existing ones stay.
                     maxLength: 253
                     type: string
                   whenDeleted:
                     default: Retain
-                    description: What happens to the volumes when the cluster is deleted.
+                    description: Whether the volumes are kept when the cluster is deleted.
                     enum:
                     - Retain
                     - Delete
@@ -306,10 +333,6 @@ spec:
                 x-kubernetes-validations:
                 - message: storage.size must be a quantity such as 20Gi
                   rule: isQuantity(self.size)
-                - message: storage.storageClassName cannot be changed
-                  rule: >-
-                    has(self.storageClassName) == has(oldSelf.storageClassName) &&
-                    (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
                 - message: storage.retention.size must be below storage.size
                   rule: "!has(self.retention.size) || !isQuantity(self.size) || quantity(self.retention.size).compareTo(quantity(self.size)) < 0"
               tls:
