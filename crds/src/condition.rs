@@ -28,7 +28,7 @@ pub mod reason {
     pub const UNAUTHENTICATED: &str = "Unauthenticated";
     /// A volume is smaller than the spec asks for. It is growing, or it cannot grow.
     pub const VOLUMES_TOO_SMALL: &str = "VolumesTooSmall";
-    /// A volume does not have the storage class of the spec yet.
+    /// A volume does not have the storage class of the spec yet, or its claim is being deleted.
     pub const MOVING_VOLUMES: &str = "MovingVolumes";
     /// Event: brokers got a new certificate for the internal port, and only its authority is trusted from now on.
     pub const CERTIFICATE_REPLACED: &str = "CertificateReplaced";

@@ -145,11 +145,11 @@ impl GroupApi {
             let member = claim.name_any().strip_prefix(&names::claim(""))?.to_owned();
             Some(OutdatedClaim { member, version: claim.resource_version()?, state })
         };
-        Ok(claims
-            .iter()
-            .filter(|claim| storage_class::is_outdated(claim, class))
-            .filter_map(describe)
-            .collect())
+        // A claim that somebody has deleted would go with the next restart of its pod, however bad that moment is.
+        let must_go = |claim: &&PersistentVolumeClaim| {
+            claim.metadata.deletion_timestamp.is_some() || storage_class::is_outdated(claim, class)
+        };
+        Ok(claims.iter().filter(must_go).filter_map(describe).collect())
     }
 
     async fn delete_claim(&self, member: &str, version: String) -> Result<Answer, CallError> {

@@ -153,7 +153,7 @@ pub struct Revision {
     pub name: String,
     /// Older ones whose pods need no restart.
     pub equal: Vec<String>,
-    /// The volume claims that do not have the storage class of this StatefulSet.
+    /// The volume claims that are being deleted, or do not have the storage class of this StatefulSet.
     pub outdated_claims: Vec<OutdatedClaim>,
 }
 

@@ -160,8 +160,10 @@ fn pods_of_a_template_that_somebody_has_brought_back_are_outdated() {
 /// An operator that calculates another hash restarts the brokers of every cluster that was scaled.
 #[test]
 fn the_hash_of_a_template_is_the_same_in_every_version() {
-    let set = new_set(json!({ "image": "broker:1" }));
-    assert_eq!(set.body["metadata"]["annotations"]["mainstay.dev/restart-hash"], "1ae96d46f8f1e05b");
+    for (authentication, hash) in [("Token", "1ae96d46f8f1e05b"), ("MutualTls", "a49d5aaa66d441a4")] {
+        let set = new_set(json!({ "image": "broker:1", "internal": { "authentication": authentication } }));
+        assert_eq!(set.body["metadata"]["annotations"]["mainstay.dev/restart-hash"], hash);
+    }
 }
 
 #[test]

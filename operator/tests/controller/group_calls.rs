@@ -128,7 +128,7 @@ async fn the_newest_event_that_explains_a_failure_is_read() {
 async fn brokers_get_orders_and_forced_memberships() {
     let group = FakeGroup::start("orders-0", 3, 1, "secret").await;
     let group = &group;
-let brokers = Brokers::new(tokens("secret"), group.port);
+    let brokers = Brokers::new(tokens("secret"), group.port);
     let call = |ordinal: usize, request: BrokerRequest| {
         let (brokers, name) = (&brokers, group.pod(ordinal));
         async move { brokers.call(&name, &group.ip(ordinal).to_string(), request).await }

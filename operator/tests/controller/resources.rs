@@ -140,7 +140,8 @@ fn keys(value: &toml::Value, path: &str, found: &mut BTreeSet<String>) {
 #[test]
 fn a_rendered_file_has_no_key_that_a_broker_does_not_know() {
     let mut seen = BTreeSet::new();
-    let grown = Plan { initial_groups: 1, ..plan(json!({ "groups": 2 })) };
+    let grown =
+        Plan { initial_groups: 1, ..plan(json!({ "groups": 2, "internal": { "authentication": "Token" } })) };
     for plan in [plan(json!({})), plan(json!({ "replicas": 1 })), plan(everything()), grown] {
         let text = rendered(&plan, 0);
         let table: toml::Table = toml::from_str(&text).expect("is TOML");

@@ -73,7 +73,7 @@ fn nobody_is_promoted_while_a_member_refuses_the_operator() {
     }
     assert_eq!(reported, ["ElectionBlocked"]);
     let (_, message) = condition(&observed.recorded, "Writable");
-    assert!(message.contains("token is refused by orders-0-0"), "{message}");
+    assert!(message.contains("credentials are refused by orders-0-0"), "{message}");
 
     observed.members[0].refuses_credentials = false;
     let decision = decide(&observed, &memory, at(60_000));

@@ -165,6 +165,31 @@ impl<'w> Deployment<'w> {
         self.world.cluster().kubectl(&[&["--namespace", &*self.namespace][..], arguments].concat())
     }
 
+    /// Deletes an object, and waits for another one with its name. The wait of kubectl itself may miss a quick return.
+    pub(crate) fn delete_until_replaced(
+        &self,
+        object: &str,
+        options: &[&str],
+        deadline: Duration,
+    ) -> Result<()> {
+        let before = self.uid(object)?;
+        self.kubectl(&[&["delete", object, "--wait=false"], options].concat())?;
+        self.wait_other_uid(object, &before, deadline)
+    }
+
+    /// Empty if the object does not exist.
+    fn uid(&self, object: &str) -> Result<String> {
+        self.kubectl(&["get", object, "--ignore-not-found", "--output=jsonpath={.metadata.uid}"])
+    }
+
+    fn wait_other_uid(&self, object: &str, before: &str, deadline: Duration) -> Result<()> {
+        wait_until(&format!("a new {object}"), deadline, || {
+            let now = self.uid(object)?;
+            Ok((now.is_empty() || now == before).then(|| "it is missing, or still the old one".into()))
+        })
+        .map(drop)
+    }
+
     /// Waits until there are as many pods as the spec asks for.
     pub(crate) fn wait_pod_count(&self) -> Result<()> {
         wait_until(&format!("{} pods", self.brokers.len()), Duration::from_secs(120), || {
@@ -283,19 +308,11 @@ impl<'w> Deployment<'w> {
     /// that.
     pub(crate) fn lose_volume(&self, pod: &str) -> Result<Moment> {
         let claim = format!("pvc/data-{pod}");
-        let before = text(&self.get(&claim)?["metadata"]["uid"]);
+        let before = self.uid(&claim)?;
         let arguments = ["delete", &claim, "--wait=false"];
         self.kubectl(&arguments)?;
         let killed = self.kill(pod)?;
-        wait_until(&format!("a new volume for {pod}"), Duration::from_secs(60), || {
-            Ok(match self.get(&claim) {
-                Ok(now) if text(&now["metadata"]["uid"]) == before => {
-                    Some("the old claim still exists".into())
-                }
-                Ok(_) => None,
-                Err(error) => Some(format!("{error:#}")),
-            })
-        })?;
+        self.wait_other_uid(&claim, &before, Duration::from_secs(60))?;
         Ok(killed)
     }
 

@@ -39,7 +39,7 @@ fn run(world: &World) -> Result<()> {
         wait_mounted(deployment, ISSUED)
     })?;
     changes.make("both Secrets deleted: new authority", Restarts::None, |deployment| {
-        deployment.kubectl(&["delete", "secret", MOUNTED, ISSUED])?;
+        deployment.kubectl(&["delete", "--wait=false", "secret", MOUNTED, ISSUED])?;
         wait_replaced(deployment, ISSUED)
     })?;
     changes.make("foreign authority, follower restarts", Restarts::Some, |deployment| {
@@ -49,7 +49,11 @@ fn run(world: &World) -> Result<()> {
         let brokers = deployment.brokers()?;
         let follower =
             brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
-        deployment.kubectl(&["delete", "pod", &follower.member])?;
+        deployment.delete_until_replaced(
+            &format!("pod/{}", follower.member),
+            &[],
+            Duration::from_secs(60),
+        )?;
         wait_replaced(deployment, "ours")
     })?;
     let now = changes.deployment.leader(0)?;

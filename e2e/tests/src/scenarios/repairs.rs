@@ -25,11 +25,13 @@ fn run(world: &World) -> Result<()> {
     changes.make("four objects deleted", Restarts::None, |deployment| {
         let config =
             deployment.kubectl(&["get", "configmaps", "--selector=mainstay.dev/group", "--output=name"])?;
-        for object in ["service/orders-0", "pdb/orders-0", config.trim(), "statefulset/orders-0"] {
-            deployment.kubectl(&["delete", object, "--cascade=orphan"])?;
-            wait_field(deployment, object, "metadata.ownerReferences[0].name", "orders")?;
+        for object in ["service/orders-0", "pdb/orders-0", config.trim()] {
+            deployment.delete_until_replaced(object, &[], MENDED)?;
         }
-        Ok(())
+        deployment.delete_until_replaced("statefulset/orders-0", &["--cascade=orphan"], MENDED)
+    })?;
+    changes.make("claim of the leader deleted", Restarts::Some, |deployment| {
+        deployment.delete_until_replaced(&format!("pvc/data-{}", deployment.leader(0)?.pod), &[], 3 * MENDED)
     })?;
     changes.make("Service changed", Restarts::None, |deployment| {
         deployment.kubectl(&[

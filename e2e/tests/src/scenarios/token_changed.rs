@@ -37,7 +37,7 @@ fn run(world: &World) -> Result<()> {
     let token =
         || -> Result<Value> { Ok(deployment.get("secret/orders-internal")?["data"]["token"].clone()) };
     let before = token()?;
-    deployment.kubectl(&["delete", "secret", "orders-internal"])?;
+    deployment.kubectl(&["delete", "--wait=false", "secret", "orders-internal"])?;
     wait_until("the same token to return", Duration::from_secs(30), || {
         Ok((token().ok().as_ref() != Some(&before)).then(|| "it is missing, or another one".into()))
     })?;
@@ -46,7 +46,7 @@ fn run(world: &World) -> Result<()> {
     deployment.kubectl(&["patch", "secret", "orders-internal", "--patch", change])?;
     let brokers = deployment.brokers()?;
     let follower = brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
-    deployment.kubectl(&["delete", "pod", &follower.member])?;
+    deployment.delete_until_replaced(&format!("pod/{}", follower.member), &[], Duration::from_secs(60))?;
     deployment.wait_healthy(Duration::from_secs(60))?;
     let so_far = traffic.acknowledged()?;
     traffic.wait_acknowledged(so_far + 200, Duration::from_secs(60))?;

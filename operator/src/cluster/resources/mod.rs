@@ -73,7 +73,7 @@ pub struct Plan {
     pub credentials: MountedCredentials,
     pub mode: Mode,
     /// The members of the existing broker groups, by their numbers.
-    members: BTreeMap<u32, Members>,
+    pub members: BTreeMap<u32, Members>,
     pub ack_timeout: Duration,
     pub flush_timeout: Duration,
     pub flush_interval: Duration,

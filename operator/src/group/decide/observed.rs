@@ -174,7 +174,7 @@ pub struct Observed {
     pub failover_delay: Duration,
     /// Every pod that exists, is wanted, or may have a member. Sorted by ordinal.
     pub members: Vec<Member>,
-    /// The volume claims that do not have the storage class of the StatefulSet.
+    /// The volume claims that are being deleted, or do not have the storage class of the StatefulSet.
     pub outdated_claims: Vec<OutdatedClaim>,
     /// An event that may say why a pod does not run.
     pub failure: Option<FailureEvent>,

@@ -296,7 +296,7 @@ fn needed_on_leaders_node(
     let left = able.len() - beside.len();
     (left < needed).then(|| {
         format!(
-            "{} is on node {node} like the leader; without this node {left} other replicas would be left, but \
+            "the leader shares node {node} with {}; without this node {left} other replicas would be left, but \
              {needed} are needed",
             beside.join(", ")
         )

@@ -12,7 +12,7 @@ use super::{
     rollout, scaling,
 };
 
-/// A volume claim of another storage class.
+/// A volume claim of another storage class, or one that is being deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutdatedClaim {
     pub member: String,
@@ -145,6 +145,6 @@ pub(super) fn explain(observed: &Observed, memory: &Memory) -> Option<String> {
     let (left, all) = (claims(observed).count(), observed.wanted.replicas);
     (left > 0).then(|| {
         let why = obstacle(observed, memory).unwrap_or_else(|| "they move one after the other".to_owned());
-        format!("{left} of {all} volumes have another storage class: {why}")
+        format!("{left} of {all} claims are deleted or have another storage class: {why}")
     })
 }
