@@ -214,12 +214,17 @@ impl Broker {
         }
     }
 
-    /// Stops gracefully: reports not ready, transfers leadership, answers pending requests, and closes the log.
-    pub async fn stop(mut self) {
+    /// Reports not ready and transfers the leadership, but still serves clients.
+    pub async fn prepare_stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         if self.group.view().role == host::Role::Leader && self.is_replicated().await == Some(true) {
             self.transfer_leadership().await;
         }
+    }
+
+    /// Stops gracefully: after [`Self::prepare_stop`], it answers pending requests and closes the log.
+    pub async fn stop(mut self) {
+        self.prepare_stop().await;
         self.stop_clients.cancel();
         if tokio::time::timeout(DRAIN_TIMEOUT, self.group.drain()).await.is_err() {
             tracing::warn!("stopping with unanswered requests: they did not finish in time");

@@ -14,6 +14,7 @@ use clap::{Args, Parser, Subcommand};
 use mainstay_broker::config::{Administrator, Auth, Config, Listen, MEMBER_VARIABLE};
 use mainstay_broker::{Broker, BrokerError, Ports};
 use mainstay_messaging::{UserName, UserSecret};
+use mainstay_record::GroupId;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::logging::LogFormat;
@@ -22,7 +23,10 @@ use crate::logging::LogFormat;
 const DEV_ADMIN: &str = "admin";
 /// Retention of a `dev` broker in hours, so that it does not fill the disk.
 const DEV_HOURS: u64 = 72;
-/// How long the process of a replicated broker stays after the signal to stop. Meanwhile, connections to its closed port
+/// How long a broker of a cluster still serves after the signal to stop. Load balancers take that long to leave it out,
+/// and a client that knows only their address would wait for a second after a refused connection.
+const STOP_DELAY: Duration = Duration::from_secs(2);
+/// How long the process of a replicated broker stays after that. Meanwhile, connections to its closed port
 /// are refused at once, and clients, which reconnect within 1 s, change to another broker. A pod that has ended does not
 /// answer at all until every node knows it, and Java clients wait 3 s for an answer.
 const MIN_STOP_TIME: Duration = Duration::from_secs(2);
@@ -258,6 +262,12 @@ impl Signals {
         }
         let stopped = async {
             let replicated = broker.is_replicated().await.unwrap_or(replicated);
+            if replicated || broker.group().view().group != GroupId::METADATA {
+                let _ = tokio::join!(
+                    tokio::time::timeout(STOP_DELAY, broker.prepare_stop()),
+                    tokio::time::sleep(STOP_DELAY)
+                );
+            }
             let min_stop_time = if replicated { MIN_STOP_TIME } else { Duration::ZERO };
             tokio::join!(broker.stop(), tokio::time::sleep(min_stop_time))
         };

@@ -19,8 +19,6 @@ use crate::world::{Precision, World};
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The languages besides Python.
 const LANGUAGES: [&str; 4] = ["java", "node", "go", "rust"];
-/// Its library sends only once, even on a connection that the broker has closed. Its failures are listed, not counted.
-const WITHOUT_RETRIES: &str = "rust";
 /// Sends per second of each producer.
 const RATE: u32 = 20;
 
@@ -128,17 +126,25 @@ impl<'w> Changes<'w> {
                         (pause > usual + tolerance).then(|| format!("{name}: {client} paused for {pause:?}")),
                     );
                 }
-                if let Some(first) = failures.first() {
+                if !failures.is_empty() {
                     line += &format!("  ({client}: {} failed)", failures.len());
-                    let counts = precision == Precision::Exact && client != WITHOUT_RETRIES;
-                    felt.extend(counts.then(|| format!("{name}: a request of {client} failed: {first}")));
                 }
+                let counted = failures
+                    .iter()
+                    .find(|error| precision == Precision::Exact && !is_library_limit(client, error));
+                felt.extend(counted.map(|error| format!("{name}: a request of {client} failed: {error}")));
             }
             log(line);
         }
         ensure!(felt.is_empty(), "clients have felt the changes:\n    {}", felt.join("\n    "));
         self.deployment.remove()
     }
+}
+
+/// Such failures are listed, but not counted. gRPC repeats a call that begins just when a stopping broker closes the
+/// connection, but the Python library switches that off, and the Rust library never repeats anything.
+fn is_library_limit(client: &str, error: &str) -> bool {
+    client == "rust" || (client == "consumer" && error.contains("GOAWAY received"))
 }
 
 fn client_name(history: &History) -> &str {
