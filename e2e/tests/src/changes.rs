@@ -44,6 +44,8 @@ struct Stretch {
     /// Until every producer had another acknowledgement after the change.
     time: Range<Moment>,
     took: Duration,
+    /// A client that is known to feel this change. Its figures are listed, but not judged.
+    excused: Option<&'static str>,
 }
 
 impl<'w> Changes<'w> {
@@ -103,8 +105,15 @@ impl<'w> Changes<'w> {
         if let [_, .., last] = &mut self.stretches[..] {
             last.time.end = began;
         }
-        self.stretches.push(Stretch { name: name.to_owned(), time: began..end, took });
+        self.stretches.push(Stretch { name: name.to_owned(), time: began..end, took, excused: None });
         Ok(())
+    }
+
+    /// Does not judge what this client has felt of the last change.
+    pub(crate) fn excuse(&mut self, client: &'static str) {
+        if let Some(last) = self.stretches.last_mut() {
+            last.excused = Some(client);
+        }
     }
 
     /// Stops the clients, prints a line for each change, judges them, and removes the deployment.
@@ -112,32 +121,49 @@ impl<'w> Changes<'w> {
         let (report, histories) = self.traffic.finish(&Options::default())?;
         ensure_clean(&report, u64::from(5 * RATE))?;
         let precision = self.deployment.world().precision;
-        let tolerance = Duration::from_millis(if precision == Precision::Exact { 500 } else { 5000 });
         let mut felt = Vec::new();
-        for Stretch { name, time, took } in &self.stretches {
-            let mut line = format!("{name:<36} {:>5.1} s", took.as_secs_f64());
-            for history in &histories {
-                let (client, failures) = (client_name(history), failures(history, time));
-                if let Some((pause, usual)) =
-                    longest_pause(history, time).zip(longest_pause(history, &self.stretches[0].time))
-                {
-                    line += &format!("  {client} {:>4} ms", pause.as_millis());
-                    felt.extend(
-                        (pause > usual + tolerance).then(|| format!("{name}: {client} paused for {pause:?}")),
-                    );
-                }
-                if !failures.is_empty() {
-                    line += &format!("  ({client}: {} failed)", failures.len());
-                }
-                let counted = failures
-                    .iter()
-                    .find(|error| precision == Precision::Exact && !is_library_limit(client, error));
-                felt.extend(counted.map(|error| format!("{name}: a request of {client} failed: {error}")));
-            }
-            log(line);
+        for stretch in &self.stretches {
+            log(stretch.describe(&histories));
+            felt.extend(
+                histories.iter().filter_map(|history| stretch.judge(history, &self.stretches[0], precision)),
+            );
         }
         ensure!(felt.is_empty(), "clients have felt the changes:\n    {}", felt.join("\n    "));
         self.deployment.remove()
+    }
+}
+
+impl Stretch {
+    /// The time until the change was done, and the longest pause and the failed requests of each client.
+    fn describe(&self, histories: &[History]) -> String {
+        let mut line = format!("{:<36} {:>5.1} s", self.name, self.took.as_secs_f64());
+        for history in histories {
+            let (client, failed) = (client_name(history), failures(history, &self.time).len());
+            if let Some(pause) = longest_pause(history, &self.time) {
+                line += &format!("  {client} {:>4} ms", pause.as_millis());
+            }
+            if failed > 0 {
+                line += &format!("  ({client}: {failed} failed)");
+            }
+        }
+        line
+    }
+
+    /// Says how this client has felt the change, if it has.
+    fn judge(&self, history: &History, undisturbed: &Self, precision: Precision) -> Option<String> {
+        let client = Some(client_name(history)).filter(|client| self.excused != Some(client))?;
+        let failure =
+            failures(history, &self.time).into_iter().find(|error| !is_library_limit(client, error));
+        let tolerance = match (precision, failure) {
+            (Precision::Exact, Some(error)) => {
+                return Some(format!("{}: a request of {client} failed: {error}", self.name));
+            }
+            (Precision::Exact, None) => Duration::from_millis(500),
+            (Precision::Rough, _) => Duration::from_secs(5),
+        };
+        let (pause, usual) =
+            (longest_pause(history, &self.time)?, longest_pause(history, &undisturbed.time)?);
+        (pause > usual + tolerance).then(|| format!("{}: {client} paused for {pause:?}", self.name))
     }
 }
 

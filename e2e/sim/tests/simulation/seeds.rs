@@ -57,6 +57,7 @@ fn check_coverage(statistics: &Statistics, count: u64) {
         statistics.lost_volumes > 0 && statistics.replaced_volumes > 0 && statistics.membership_changes > 0,
         "{statistics:?}"
     );
+    assert!(statistics.refused_calls > 0, "{statistics:?}");
     assert!(statistics.released > 10 * count && statistics.recalled > count, "{statistics:?}");
     assert!(
         statistics.ended_transactions > 5 * count && statistics.transaction_checks > count,

@@ -11,13 +11,14 @@ use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "maintenance",
-    description: "other resources, settings and certificates for clients, and the leader's node is drained",
+    description: "another image, resources, settings and certificates for clients, and the leader's node is drained",
     scope: Scope::Cluster,
     run,
 };
 
 fn run(world: &World) -> Result<()> {
     let mut changes = Changes::start(world, SCENARIO.name, THREE_REPLICAS)?;
+    changes.spec("image", Restarts::All, r#"{"image": "docker.io/library/mainstay-broker:dev"}"#)?;
     let resources = r#"{"resources": {"requests": {"cpu": "200m"}, "limits": {"memory": "1Gi"}}}"#;
     changes.spec("resources", Restarts::All, resources)?;
     put_certificate(&changes.deployment, "for-clients", "orders")?;
