@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use mainstay_crds::cluster::MAX_REPLICAS;
+
 pub const CLUSTER_LABEL: &str = "mainstay.dev/cluster";
 pub const GROUP_LABEL: &str = "mainstay.dev/group";
 /// `leader` or `follower`, for information only. The operator sets it.
@@ -49,6 +51,13 @@ pub fn pod(cluster: &str, group: u32, ordinal: u32) -> String {
 /// The volume claim that the StatefulSet controller creates for a pod.
 pub fn claim(pod: &str) -> String {
     format!("{DATA_VOLUME}-{pod}")
+}
+
+/// Whether this is the name of a pod of the group, or of its volume claim.
+pub fn is_pod_or_claim(cluster: &str, group: u32, name: &str) -> bool {
+    (0..MAX_REPLICAS.unsigned_abs())
+        .map(|ordinal| pod(cluster, group, ordinal))
+        .any(|pod| name == pod || name == claim(&pod))
 }
 
 pub fn peers(cluster: &str) -> String {

@@ -36,7 +36,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let started = Instant::now();
     println!(
         "Mainstay: apply a BrokerCluster, send with an official client, kill the leader, lose nothing.\n\
-         The first run takes 15 to 30 minutes on two processors, most of it to compile Kubernetes and the brokers.\n\
+         The first run takes about 15 minutes on two processors, most of it to compile Kubernetes and the brokers.\n\
          Later runs take 2.\n"
     );
     let world = e2e::world(&arguments.location.run_dir, false, images::build_product)?;

@@ -58,8 +58,8 @@ impl Profile {
         }
     }
 
-    /// Its folders in `target`: the one for macros and build scripts, and the one for everything else. Without the first,
-    /// cargo compiles nearly all of the second again.
+    /// Its folders in `target`: the one for macros and build scripts, and the one for everything else. Without the
+    /// first, cargo compiles nearly all of the second again.
     pub(crate) fn folders(self) -> [String; 2] {
         [self.name().to_owned(), format!("{}/{}", platform(), self.name())]
     }

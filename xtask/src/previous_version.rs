@@ -44,7 +44,8 @@ pub(crate) fn programs() -> Result<Option<Programs>> {
     Ok(Some(Programs::in_folder(&folder, "previous")))
 }
 
-/// Builds the programs in the folder `sources`, which an interrupted build may have left behind, and deletes the folder.
+/// Builds the programs in the folder `sources`, which an interrupted build may have left behind, and deletes the
+/// folder.
 fn build(sources: &Path, programs: &Path) -> Result<()> {
     let step = Step::start("building the previous version", "some minutes, once for each version");
     fs::create_dir_all(sources).with_context(|| format!("create {}", sources.display()))?;

@@ -56,8 +56,8 @@ pub(crate) enum Part {
 }
 
 /// Lanes run in parallel; the parts of a lane run in this order. Clients and Kubernetes each need most of the
-/// processors for a while, so they run one after the other. Lints wait until the programs have run, because many tests elect
-/// leaders, and a compiler beside them takes the time that a leader needs to renew its leases.
+/// processors for a while, so they run one after the other. Lints wait until the programs have run, because many tests
+/// elect leaders, and a compiler beside them takes the time that a leader needs to renew its leases.
 const LANES: [Lane; 3] = [
     &[Part::Clients, Part::Kubernetes],
     &[Part::Faults],

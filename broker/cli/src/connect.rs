@@ -1,5 +1,5 @@
-//! Connects to a broker: addresses, the certificate or token of the internal port, a user's credentials, and gRPC errors
-//! as text.
+//! Connects to a broker: addresses, the certificate or token of the internal port, a user's credentials, and gRPC
+//! errors as text.
 
 use std::fmt;
 use std::path::PathBuf;

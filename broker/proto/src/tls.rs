@@ -195,7 +195,8 @@ impl PeerCertificate {
     /// Completes the handshake as the client. The errors are those of [`Self::accept`].
     pub(crate) async fn connect(&self, stream: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
         let mut stream = self.connector.connect(self.name.clone(), stream).await?;
-        // The server checks our certificate after our handshake has ended. It then sends its HTTP/2 settings or an alert.
+        // The server checks our certificate after our handshake has ended. It then sends its HTTP/2 settings or an
+        // alert.
         stream.fill_buf().await?;
         Ok(stream)
     }

@@ -28,8 +28,8 @@ const MAX_STREAMS: u32 = 1 << 20;
 /// Time for a caller to read a refusal before its connection is closed.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
-/// Accepts calls over mutual TLS, and calls with a token that this broker knows. A broker without credentials accepts all
-/// calls; the configuration allows that on loopback addresses only.
+/// Accepts calls over mutual TLS, and calls with a token that this broker knows. A broker without credentials accepts
+/// all calls; the configuration allows that on loopback addresses only.
 #[derive(Debug, Clone)]
 struct Authenticate(Credentials);
 

@@ -27,8 +27,8 @@ const DEV_HOURS: u64 = 72;
 /// and a client that knows only their address would wait for a second after a refused connection.
 const STOP_DELAY: Duration = Duration::from_secs(2);
 /// How long the process of a replicated broker stays after that. Meanwhile, connections to its closed port
-/// are refused at once, and clients, which reconnect within 1 s, change to another broker. A pod that has ended does not
-/// answer at all until every node knows it, and Java clients wait 3 s for an answer.
+/// are refused at once, and clients, which reconnect within 1 s, change to another broker. A pod that has ended does
+/// not answer at all until every node knows it, and Java clients wait 3 s for an answer.
 const MIN_STOP_TIME: Duration = Duration::from_secs(2);
 /// Kubernetes creates this file in every container, and shows its content as the reason why the container has ended.
 const TERMINATION_LOG: &str = "/dev/termination-log";

@@ -11,7 +11,8 @@ const HEARTBEAT: Duration = Duration::from_secs(30);
 
 /// Shortest and longest pause between two checks of a condition.
 const POLL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
-/// A pause is so many times as long as the check before it. Checks often run kubectl, which would keep a processor busy.
+/// A pause is so many times as long as the check before it. Checks often run kubectl, which would keep a processor
+/// busy.
 const PAUSE_PER_CHECK: u32 = 8;
 
 /// A running step. It prints a line at the start, every 30 s, and at the end with the time it took. If it is dropped

@@ -1,6 +1,6 @@
 //! Makes planned changes to a deployment while clients run, and finds out what each client has felt of each change.
 //!
-//! A change passes if no request fails, and if no producer pauses much longer than in an undisturbed stretch of the same
+//! A change passes if no request fails, and if no client pauses much longer than in an undisturbed stretch of the same
 //! run. The history checker judges the whole run.
 
 use std::ops::Range;
@@ -19,7 +19,7 @@ use crate::world::{Precision, World};
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The languages besides Python.
 const LANGUAGES: [&str; 4] = ["java", "node", "go", "rust"];
-/// Sends per second of each producer.
+/// Sends per second of each producer. In an exact run, the first one has the usual load of scenarios.
 const RATE: u32 = 20;
 
 /// Which of the running brokers a change must restart.
@@ -44,7 +44,7 @@ struct Stretch {
     /// Until every producer had another acknowledgement after the change.
     time: Range<Moment>,
     took: Duration,
-    /// A client that is known to feel this change. Its figures are listed, but not judged.
+    /// Clients whose names begin like this are known to feel the change. Their figures are listed, but not judged.
     excused: Option<&'static str>,
 }
 
@@ -54,16 +54,23 @@ impl<'w> Changes<'w> {
         let (deployment, _) = Deployment::apply(world, &namespace(scenario), &manifest(spec), ROLLOUT)?;
         let options = TrafficOptions { rate: Some(RATE), in_flight: 1, ..TrafficOptions::default() };
         deployment.create_topic(&options.topic, 4)?;
-        let mut traffic = Traffic::start(&deployment, &options)?;
+        let main =
+            if world.precision == Precision::Exact { TrafficOptions::default() } else { options.clone() };
+        let mut traffic = Traffic::start(&deployment, &main)?;
         traffic.wait_acknowledged(1, ROLLOUT)?;
         if world.precision == Precision::Exact {
-            traffic.add_producer_with_one_address(&deployment, &options)?;
             for language in LANGUAGES {
                 traffic.add_producer(&deployment, &TrafficOptions { language, ..options.clone() })?;
             }
+            for language in ["python", "java"] {
+                traffic.add_producer_with_one_address(
+                    &deployment,
+                    &TrafficOptions { language, ..options.clone() },
+                )?;
+            }
         }
         let (began, so_far) = (Moment::now(), traffic.acknowledged()?);
-        traffic.wait_acknowledged(so_far + u64::from(5 * RATE), ROLLOUT)?;
+        traffic.wait_acknowledged(so_far + u64::from(5 * main.rate.unwrap_or(RATE)), ROLLOUT)?;
         let mut changes = Self { deployment, traffic, stretches: Vec::new() };
         changes.end_stretch("undisturbed", began)?;
         Ok(changes)
@@ -109,15 +116,20 @@ impl<'w> Changes<'w> {
         Ok(())
     }
 
-    /// Does not judge what this client has felt of the last change.
+    /// Does not judge what the clients with this prefix have felt of the last change.
     pub(crate) fn excuse(&mut self, client: &'static str) {
         if let Some(last) = self.stretches.last_mut() {
             last.excused = Some(client);
         }
     }
 
-    /// Stops the clients, prints a line for each change, judges them, and removes the deployment.
+    /// Judges the changes, and removes the deployment.
     pub(crate) fn finish(self) -> Result<()> {
+        self.judge()?.remove()
+    }
+
+    /// Stops the clients, prints a line for each change, and judges them.
+    pub(crate) fn judge(self) -> Result<Deployment<'w>> {
         let (report, histories) = self.traffic.finish(&Options::default())?;
         ensure_clean(&report, u64::from(5 * RATE))?;
         let precision = self.deployment.world().precision;
@@ -129,7 +141,7 @@ impl<'w> Changes<'w> {
             );
         }
         ensure!(felt.is_empty(), "clients have felt the changes:\n    {}", felt.join("\n    "));
-        self.deployment.remove()
+        Ok(self.deployment)
     }
 }
 
@@ -151,7 +163,8 @@ impl Stretch {
 
     /// Says how this client has felt the change, if it has.
     fn judge(&self, history: &History, undisturbed: &Self, precision: Precision) -> Option<String> {
-        let client = Some(client_name(history)).filter(|client| self.excused != Some(client))?;
+        let client = Some(client_name(history))
+            .filter(|client| self.excused.is_none_or(|excused| !client.starts_with(excused)))?;
         let failure =
             failures(history, &self.time).into_iter().find(|error| !is_library_limit(client, error));
         let tolerance = match (precision, failure) {
@@ -170,7 +183,11 @@ impl Stretch {
 /// Such failures are listed, but not counted. gRPC repeats a call that begins just when a stopping broker closes the
 /// connection, but the Python library switches that off, and the Rust library never repeats anything.
 fn is_library_limit(client: &str, error: &str) -> bool {
-    client == "rust" || (client == "consumer" && error.contains("GOAWAY received"))
+    (client == "rust"
+        && ["transport error", "h2 protocol error", "operation was canceled"]
+            .iter()
+            .any(|text| error.contains(text)))
+        || (client == "consumer" && error.contains("GOAWAY received"))
 }
 
 fn client_name(history: &History) -> &str {
@@ -180,10 +197,13 @@ fn client_name(history: &History) -> &str {
     }
 }
 
-/// The longest time between two acknowledged sends that overlaps this time. `None` for a consumer.
+/// The longest time between two successful sends, or acknowledgements of a consumer, that overlaps this time.
 fn longest_pause(history: &History, time: &Range<Moment>) -> Option<Duration> {
     let acknowledged = history.sends.iter().filter(|send| send.outcome.ok().is_some());
     let mut moments: Vec<Moment> = acknowledged.filter_map(|send| send.call.completed).collect();
+    moments.extend(
+        history.acks.iter().filter(|ack| ack.outcome.ok().is_some()).filter_map(|ack| ack.call.completed),
+    );
     moments.sort_unstable();
     let pauses = moments.windows(2).filter(|pair| pair[1] > time.start && pair[0] < time.end);
     pauses.map(|pair| pair[1].since(pair[0])).max()

@@ -190,7 +190,7 @@ pub(super) async fn apply_object(
 
 /// Reads the cluster again, because its deletion may not have been noticed yet. If a deleted cluster adopted the
 /// objects that it has just released, Kubernetes would delete them.
-async fn exists(client: &Client, identity: &Identity) -> Result<bool, kube::Error> {
+pub(super) async fn exists(client: &Client, identity: &Identity) -> Result<bool, kube::Error> {
     let resource = BrokerCluster::api_resource();
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), &identity.namespace, &resource);
     let found = api.get_opt(&identity.name).await?;
@@ -199,7 +199,7 @@ async fn exists(client: &Client, identity: &Identity) -> Result<bool, kube::Erro
     }))
 }
 
-fn owns(identity: &Identity, metadata: &ObjectMeta) -> bool {
+pub(super) fn owns(identity: &Identity, metadata: &ObjectMeta) -> bool {
     metadata.owner_references.iter().flatten().any(|owner| owner.uid == identity.uid)
 }
 

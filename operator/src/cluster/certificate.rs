@@ -1,7 +1,8 @@
-//! Brings the certificate of the internal port to the brokers. The wanted one is in a Secret that the spec names, or that
-//! the operator issues. Brokers mount a copy, which follows it step by step.
+//! Brings the certificate of the internal port to the brokers. The wanted one is in a Secret that the spec names, or
+//! that the operator issues. Brokers mount a copy, which follows it step by step.
 //!
-//! Invariant: a change of either Secret never reaches the brokers in one step, unless nobody knows a valid copy any more.
+//! Invariant: a change of either Secret never reaches the brokers in one step, unless nobody knows a valid copy any
+//! more.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -76,8 +77,8 @@ impl<'a> CertificateSecrets<'a> {
         Ok(files)
     }
 
-    /// Reads the files that brokers mount. If they are missing, expired or changed by hand, the last ones return, or else
-    /// the `wanted` ones take their place. `None` if there are none of these.
+    /// Reads the files that brokers mount. If they are missing, expired or changed by hand, the last ones return, or
+    /// else the `wanted` ones take their place. `None` if there are none of these.
     pub(super) async fn mounted(
         &self,
         wanted: Option<&CertificateFiles>,

@@ -1,7 +1,7 @@
 //! Keeps the credentials of a cluster's internal port, for its brokers and for the operator.
 //!
-//! Invariant: the operator has credentials for every pod that exists, even while the spec is refused. It drops the token
-//! when no pod needs it, and never connects in plaintext from then on.
+//! Invariant: the operator has credentials for every pod that exists, even while the spec is refused. It drops the
+//! token when no pod needs it, and never connects in plaintext from then on.
 
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ impl ClusterCredentials {
         found.map_or(Ok(()), |found| check_owner(identity, "Secret", &found.name_any(), &found.metadata))
     }
 
-    /// Annotates the pods of brokers with old files. The kubelet then updates their mounts at once, not after a minute.
+    /// Annotates the pods that may have old files. The kubelet then updates their mounts at once, not after a minute.
     async fn refresh_mounts(
         &self,
         client: &Client,
@@ -130,9 +130,7 @@ impl ClusterCredentials {
         let Some(revision) = self.own.certificate.get().map(|own| own.files().revision()) else { return };
         let pods: Api<Pod> = Api::namespaced(client.clone(), &identity.namespace);
         let patch = json!({ "metadata": { "annotations": { (names::CERTIFICATE_ANNOTATION): revision } } });
-        for (pod, _) in
-            loaded.iter().filter(|(_, loaded)| loaded.as_ref().is_some_and(|loaded| *loaded != revision))
-        {
+        for (pod, _) in loaded.iter().filter(|(_, loaded)| loaded.as_ref() != Some(&revision)) {
             if let Err(error) = pods.patch(pod, &PatchParams::default(), &Patch::Merge(&patch)).await {
                 debug!(pod, %error, "cannot annotate the pod, so it gets the certificate later");
             }

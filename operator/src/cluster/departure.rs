@@ -1,5 +1,6 @@
-//! Removes the last broker group if the spec asks for fewer: it takes no new messages, is consumed, leaves the routes, and
-//! is deleted. Each step is recorded on its `BrokerGroup` by compare-and-swap, so any operator can take the next one.
+//! Removes the last broker group if the spec asks for fewer: it takes no new messages, is consumed, leaves the routes,
+//! and is deleted. Each step is recorded on its `BrokerGroup` by compare-and-swap, so any operator can take the next
+//! one.
 //!
 //! Invariant: a group is deleted only if it never had a volume, or if it has no needed message after every broker has
 //! known for [`crate::context::Settings::route_lifetime`] that it takes no new ones.
@@ -108,9 +109,7 @@ impl Removal<'_> {
 
     /// Whether the group has had neither a leader nor a volume.
     fn has_never_run(&self, group: &BrokerGroup) -> bool {
-        let label = number(group).to_string();
-        let mut claims =
-            self.claims.iter().filter(|claim| claim.labels().get(names::GROUP_LABEL) == Some(&label));
+        let mut claims = self.claims.iter().filter(|claim| volumes::group_of(claim) == Some(number(group)));
         !has_formed(group) && claims.all(volumes::is_empty)
     }
 
@@ -184,10 +183,17 @@ impl Removal<'_> {
         let identity = &self.plan.identity;
         let api: Api<DynamicObject> =
             Api::namespaced_with(self.context.client.clone(), &identity.namespace, resource);
-        let found = api
+        let mut found = api
             .list(&ListParams::default().labels(&names::group_selector(&identity.name, group)))
             .await?
             .items;
+        // Users may have given the same labels to objects of their own, such as a copy of a volume.
+        found.retain(|object| match resource.kind.as_str() {
+            "Pod" | "PersistentVolumeClaim" => {
+                names::is_pod_or_claim(&identity.name, group, &object.name_any())
+            }
+            _ => apply::belongs_to(identity, &object.metadata),
+        });
         for object in found.iter().filter(|object| object.metadata.deletion_timestamp.is_none()) {
             if !self.context.active_lease.is_held() {
                 break;

@@ -73,6 +73,8 @@ struct Applied {
     groups: AppliedGroups,
     /// A change of several steps that is not complete yet.
     pending: Option<Refusal>,
+    /// Some claims may not have the owner yet that `whenDeleted` asks for.
+    owners_pending: bool,
 }
 
 struct ClusterReconciler<'a> {
@@ -141,7 +143,11 @@ impl<'a> ClusterReconciler<'a> {
             let now = Instant::now();
             if now >= due || self.reconciled != Some(generation) || self.members_have_changed() {
                 self.refusal = self.reconcile(&object).await;
-                let is_done = self.refusal.is_none() && self.pending().is_none();
+                let is_done = self.refusal.is_none()
+                    && self
+                        .applied
+                        .as_ref()
+                        .is_some_and(|applied| applied.pending.is_none() && !applied.owners_pending);
                 due = now + if is_done { RESYNC_INTERVAL } else { RETRY_INTERVAL };
                 next_repair = now + REPAIR_INTERVAL;
                 self.reconciled = Some(generation);
@@ -219,9 +225,16 @@ impl<'a> ClusterReconciler<'a> {
             .or_else(|| missing_group(&plan, obstacle))
             .or_else(|| storage_class::pending(&plan, &groups, &claims))
             .or_else(|| self.credentials.pending());
+        let owners_set = volumes::set_owners(client, &plan, &claims).await;
+        let owners_set =
+            owners_set.inspect_err(|error| info!(%error, "cannot set the owner of a volume claim yet"));
+        let owners_pending = owners_set.is_err() || volumes::are_awaited(&plan, &claims);
         claims.retain(|claim| !storage_class::is_replaced(&plan, &groups, claim));
         let administrator_secret = plan.administrator_secret().map(|secret| secret.name().to_owned());
-        Ok((Applied { administrator_secret, groups, pending }, volumes::grow(client, &plan, &claims).await))
+        Ok((
+            Applied { administrator_secret, groups, pending, owners_pending },
+            volumes::grow(client, &plan, &claims).await,
+        ))
     }
 
     async fn apply_objects(

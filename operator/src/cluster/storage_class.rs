@@ -1,5 +1,5 @@
-//! Gives a group's StatefulSet another storage class. Its claim template is immutable, so it is deleted and created again.
-//! The group's reconciler then moves the brokers to new volumes.
+//! Gives a group's StatefulSet another storage class. Its claim template is immutable, so it is deleted and created
+//! again. The group's reconciler then moves the brokers to new volumes.
 //!
 //! Invariant: pods and volume claims outlive the StatefulSet.
 
@@ -25,7 +25,8 @@ use crate::names;
 /// How often, and how many times, the operator looks whether Kubernetes has released the pods of a deleted StatefulSet.
 const RELEASE_POLL: (Duration, u32) = (Duration::from_millis(200), 50);
 
-/// Deletes the StatefulSet, but not its pods. Returns false while it may still own claims.
+/// Deletes the StatefulSet, but not its pods. Returns false while it may still own claims, as those of older
+/// operators do.
 pub(super) async fn delete_stateful_set(
     client: &Client,
     plan: &Plan,
@@ -76,14 +77,14 @@ pub(super) fn pending(
 
 /// Whether this claim is replaced, now or when its broker returns.
 pub(super) fn is_replaced(plan: &Plan, applied: &AppliedGroups, claim: &PersistentVolumeClaim) -> bool {
-    let group = claim.labels().get(names::GROUP_LABEL).and_then(|label| applied.get(&label.parse().ok()?));
+    let group = volumes::group_of(claim).and_then(|group| applied.get(&group));
     group.is_some_and(|group| {
         group.stateful_set.has_other_class(plan) || is_outdated(claim, group.stateful_set.target_class())
     })
 }
 
-/// Whether the claim has another class than the `target`. Without a target, only a claim is outdated that still waits for
-/// a class of an earlier spec.
+/// Whether the claim has another class than the `target`. Without a target, only a claim is outdated that still waits
+/// for a class of an earlier spec.
 pub(crate) fn is_outdated(claim: &PersistentVolumeClaim, target: Option<&str>) -> bool {
     match target {
         Some(target) => {

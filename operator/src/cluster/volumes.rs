@@ -1,18 +1,18 @@
-//! Grows the brokers' volumes to the size in the spec, while the brokers run. The StatefulSet cannot do it, because its
-//! claim templates are immutable. Volumes never shrink.
+//! The brokers' volume claims: who owns them, and their size. They grow while the brokers run, and never shrink. The
+//! StatefulSet cannot do that, because its claim templates are immutable.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{
     Api, Client, ResourceExt,
     api::{ListParams, Patch, PatchParams},
 };
-use mainstay_crds::condition::reason;
+use mainstay_crds::{cluster::WhenDeleted, condition::reason};
 use serde_json::json;
 use tracing::info;
 
 use super::{
     apply,
-    resources::{Identity, Plan, quantity::bytes},
+    resources::{Identity, Plan, objects, quantity::bytes},
     status::Refusal,
 };
 use crate::names;
@@ -24,7 +24,50 @@ pub(super) async fn claims(
 ) -> Result<Vec<PersistentVolumeClaim>, kube::Error> {
     let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &identity.namespace);
     let selector = names::cluster_selector(&identity.name);
-    Ok(api.list(&ListParams::default().labels(&selector)).await?.items)
+    let mut claims = api.list(&ListParams::default().labels(&selector)).await?.items;
+    claims.retain(|claim| {
+        group_of(claim).is_some_and(|group| names::is_pod_or_claim(&identity.name, group, &claim.name_any()))
+    });
+    Ok(claims)
+}
+
+pub(super) fn group_of(claim: &PersistentVolumeClaim) -> Option<u32> {
+    claim.labels().get(names::GROUP_LABEL)?.parse().ok()
+}
+
+/// Makes the cluster an owner of its claims if they should go with it, and otherwise not. StatefulSets own none, or
+/// deleting one by mistake would delete all copies of its messages.
+pub(super) async fn set_owners(
+    client: &Client,
+    plan: &Plan,
+    claims: &[PersistentVolumeClaim],
+) -> Result<(), kube::Error> {
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &plan.identity.namespace);
+    let should_own = plan.spec.storage.when_deleted == WhenDeleted::Delete;
+    for claim in claims.iter().filter(|claim| group_of(claim).is_some_and(|group| group < plan.groups)) {
+        if apply::owns(&plan.identity, &claim.metadata) == should_own
+            || !apply::exists(client, &plan.identity).await?
+        {
+            continue;
+        }
+        let mut cluster = objects::owner(&plan.identity);
+        cluster["controller"] = json!(false);
+        let others = claim.owner_references().iter().filter(|owner| owner.uid != plan.identity.uid);
+        let owners: Vec<_> = others.map(|owner| json!(owner)).chain(should_own.then_some(cluster)).collect();
+        let patch =
+            json!({ "metadata": { "resourceVersion": claim.resource_version(), "ownerReferences": owners } });
+        api.patch(&claim.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await?;
+    }
+    Ok(())
+}
+
+/// Whether a claim that the cluster should own does not exist yet.
+pub(super) fn are_awaited(plan: &Plan, claims: &[PersistentVolumeClaim]) -> bool {
+    plan.spec.storage.when_deleted == WhenDeleted::Delete
+        && (0..plan.groups).any(|group| {
+            claims.iter().filter(|claim| group_of(claim) == Some(group)).count()
+                < plan.members_of(group).pods as usize
+        })
 }
 
 /// Asks for larger volumes where that is needed. Returns why a volume is not as large as the spec asks for.

@@ -1,5 +1,5 @@
-//! The operator's credentials for the internal port of a cluster. It sends all tokens that it knows, because the brokers
-//! get a new one at different times.
+//! The operator's credentials for the internal port of a cluster. It sends all tokens that it knows, because the
+//! brokers get a new one at different times.
 
 use mainstay_proto::{
     tls::CurrentCertificate,

@@ -82,6 +82,14 @@ fn brokers_accept_each_other_whatever_fails_at_any_step_of_a_rotation() {
 }
 
 #[test]
+fn only_a_silent_broker_is_ever_left_behind() {
+    let mounted = real(&issued_by("a"));
+    let loaded = [("silent".to_owned(), None), ("late".to_owned(), Some("older".to_owned()))];
+    assert_eq!(lagging_broker(&mounted, &loaded[..1], SilentBrokers::Ignored), None);
+    assert_eq!(lagging_broker(&mounted, &loaded, SilentBrokers::Ignored), Some("late"));
+}
+
+#[test]
 fn pods_with_a_token_alone_never_meet_pods_with_a_certificate_alone() {
     use MountedCredentials::{Both, Certificate, Token};
     let (absent, tls, token) =

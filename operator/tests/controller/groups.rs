@@ -1,5 +1,7 @@
 //! Which broker groups a cluster has: those of an earlier cluster, and those that are added while it runs.
 
+use std::{sync::Arc, time::Duration};
+
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use mainstay_crds::{
     BrokerGroup,
@@ -15,7 +17,7 @@ use mainstay_proto::control::Departure;
 use serde_json::{Value, json};
 
 use crate::resources::{new_set, plan};
-use crate::support::{api::FakeApi, eventually};
+use crate::support::{api::FakeApi, context, eventually};
 use crate::world::*;
 
 /// The `BrokerGroup`s that the operator writes. The first `formed` of them have had a leader.
@@ -186,7 +188,9 @@ async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back(
     let (api, first) = replicas_with_pods(2).await;
     let second = first.start_second().await;
     api.put(CLUSTER, cluster(sync_spec()));
-    let running = Running::start(&api, first.port);
+    let mut patient = context(api.client(), first.port);
+    Arc::make_mut(&mut patient.settings).route_lifetime = Duration::MAX;
+    let running = Running::start_with(&api, patient);
     wait_message(&api, "true of every").await;
     set_groups(&api, 2);
     (0..3).for_each(|ordinal| put_pod(&api, &second, ordinal));
@@ -198,9 +202,15 @@ async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back(
     };
     told(Departure::Staying).await;
     api.put(SECOND_CLAIM, claim(1, Value::Null));
+    let (mut copy, copy_path) = (claim(1, Value::Null), format!("{SECOND_CLAIM}-backup"));
+    copy["metadata"]["name"] = json!("data-orders-1-0-backup");
+    api.put(&copy_path, copy);
 
     set_groups(&api, 1);
     told(Departure::Unrouted).await;
+    let checks = second.backlog_checks();
+    eventually("it waits for the routes of clients", || (second.backlog_checks() > checks + 2).then_some(()))
+        .await;
     second.set_backlog(Some("a late message"));
     wait_message(&api, "a late message").await;
     told(Departure::Draining).await;
@@ -219,7 +229,7 @@ async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back(
     }
     wait_message(&api, "true of every").await;
     assert_eq!(first.addresses(0).groups.len(), 1);
-    assert!(api.get(SET).and(api.get(&pod_path("orders-0-0"))).is_some());
+    assert!(api.get(SET).and(api.get(&pod_path("orders-0-0"))).and(api.get(&copy_path)).is_some());
     running.end().await;
 }
 

@@ -9,12 +9,17 @@ const CLAIM: &str = "/api/v1/namespaces/default/persistentvolumeclaims/data-orde
 
 /// Creates the claim of a volume that has this size.
 fn put_claim(api: &FakeApi, requested: &str, capacity: &str) {
-    api.put(CLAIM, json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": { "name": "data-orders-0-0", "namespace": "default", "labels": { "mainstay.dev/cluster": "orders" } },
-        "spec": { "resources": { "requests": { "storage": requested } } },
-        "status": { "phase": "Bound", "capacity": { "storage": capacity } },
-    }));
+    api.put(
+        CLAIM,
+        json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": { "name": "data-orders-0-0", "namespace": "default", "labels": {
+                "mainstay.dev/cluster": "orders", "mainstay.dev/group": "0",
+            } },
+            "spec": { "resources": { "requests": { "storage": requested } } },
+            "status": { "phase": "Bound", "capacity": { "storage": capacity } },
+        }),
+    );
 }
 
 fn set_size(api: &FakeApi, size: &str) {
@@ -59,5 +64,20 @@ async fn volumes_grow_if_their_class_allows_it_and_otherwise_the_size_can_be_tak
     put_claim(&api, "20Gi", "20Gi");
     ready(&api, "AsExpected").await;
     assert!(brokers.orders().len() == 1, "no broker was restarted");
+    running.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn claims_go_with_the_cluster_only_while_the_spec_says_so_and_never_with_the_stateful_set() {
+    let api = FakeApi::new();
+    api.put(CLUSTER, cluster(json!({ "storage": { "whenDeleted": "Delete" } })));
+    let running = Running::start(&api, 1);
+    let set = eventually("the StatefulSet", || api.get(SET)).await;
+    assert_eq!(set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"], "Retain");
+    put_claim(&api, "10Gi", "10Gi");
+    let owner = || api.get(CLAIM).map(|claim| claim["metadata"]["ownerReferences"][0]["uid"].clone());
+    eventually("an owner", || owner().filter(|uid| uid == "cluster-uid")).await;
+    change(&api, json!({}), 1);
+    eventually("no owner", || owner().filter(|uid| uid.is_null())).await;
     running.end().await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstay_operator::watcher;
+use mainstay_operator::{context::Context, watcher};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -133,8 +133,12 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn start(api: &FakeApi, control_port: u16) -> Self {
+        Self::start_with(api, context(api.client(), control_port))
+    }
+
+    pub(crate) fn start_with(api: &FakeApi, context: Context) -> Self {
         let stop = CancellationToken::new();
-        let task = tokio::spawn(watcher::run(context(api.client(), control_port), None, stop.clone()));
+        let task = tokio::spawn(watcher::run(context, None, stop.clone()));
         Self { api: api.clone(), stop, task }
     }
 

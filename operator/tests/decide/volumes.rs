@@ -96,3 +96,12 @@ fn a_claim_that_cannot_be_deleted_does_not_restart_its_broker_for_ever() {
     }
     assert_eq!(evictions, 3);
 }
+
+#[test]
+fn a_rollout_spares_a_pod_whose_deleted_claim_has_the_only_copy() {
+    let (mut observed, mut memory) = moving(Mode::Raft, 1);
+    observed.members[0].pod.as_mut().expect("has a pod").outdated = true;
+    assert_eq!(steps(&observed, &mut memory), ["evict orders-0-0"]);
+    observed.outdated_claims[0].state = ClaimState::Deleting;
+    assert!(steps(&observed, &mut memory).is_empty());
+}

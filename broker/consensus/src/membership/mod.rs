@@ -110,8 +110,8 @@ impl Membership {
         self.version
     }
 
-    /// During a change, the new mode. Between Async and another mode, it is Sync with the write quorum of the other one,
-    /// so that only the operator starts elections. A single old voter keeps them safe without that.
+    /// During a change, the new mode. Between Async and another mode, it is Sync with the write quorum of the other
+    /// one, so that only the operator starts elections. A single old voter keeps them safe without that.
     pub fn mode(&self) -> Mode {
         let deciding = self.deciding();
         match &self.old {

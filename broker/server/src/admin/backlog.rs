@@ -1,7 +1,7 @@
 //! Finds out whether a broker group that leaves has messages that somebody still needs.
 //!
-//! Invariant: a message is needed until every consumer group that reads its topic has consumed it. That includes consumer
-//! groups that have only read in other broker groups. In a topic without readers, every message is needed.
+//! Invariant: a message is needed until every consumer group that reads its topic has consumed it. That includes
+//! consumer groups that have only read in other broker groups. In a topic without readers, every message is needed.
 
 use std::collections::BTreeSet;
 

@@ -25,8 +25,8 @@ const ACCEPTED_AHEAD: usize = 64;
 /// Pause after `accept` has failed, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The connections that have completed their handshake. `tls` does a TLS handshake. The port is closed at `stop`, or when
-/// the stream is dropped.
+/// The connections that have completed their handshake. `tls` does a TLS handshake. The port is closed at `stop`, or
+/// when the stream is dropped.
 pub(crate) fn accept<Handshake>(
     listener: TcpListener,
     tls: impl FnOnce(TcpStream) -> Handshake + Clone + Send + 'static,

@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 use crate::command;
 use crate::progress::Step;
 
-/// Inlining and debug information take much of the compiler's time, and a test cluster needs neither. The standard library
-/// keeps its inlining, because the programs spend most of their time in it.
+/// Inlining and debug information take much of the compiler's time, and a test cluster needs neither. The standard
+/// library keeps its inlining, because the programs spend most of their time in it.
 const COMPILER_FLAGS: [&str; 2] = ["-gcflags=all=-l -dwarf=false", "-gcflags=std=-dwarf=false"];
 /// The compiler collects garbage less often while it has enough memory.
 const COMPILER_MEMORY: [(&str, &str); 2] = [("GOGC", "400"), ("GOMEMLIMIT", "3GiB")];

@@ -199,8 +199,8 @@ impl Plan {
         }
     }
 
-    /// Adds scaling and refused credentials to some plans. A smaller group survives no loss of data and no wrong clock, and
-    /// nobody else may change its members or its mode.
+    /// Adds scaling and refused credentials to some plans. A smaller group survives no loss of data and no wrong clock,
+    /// and nobody else may change its members or its mode.
     fn draw_operations(&mut self, rng: &mut Rng) {
         use Fault::{ChangeMembers, ChangeMode, ClockJump, Damage, LoseLog, LoseVolume, PowerCutUnsynced};
         let conflicts = [ChangeMembers, ChangeMode, ClockJump, Damage, LoseLog, LoseVolume, PowerCutUnsynced];
@@ -213,9 +213,9 @@ impl Plan {
         }
     }
 
-    /// Whether the group survives its faults in the other modes as well. They have a write quorum of a majority. A group
-    /// in mode Async that has lost a volume may need the operator to promote a replica, which no other mode allows. The
-    /// mode of two replicas never changes.
+    /// Whether the group survives its faults in the other modes as well. They have a write quorum of a majority. A
+    /// group in mode Async that has lost a volume may need the operator to promote a replica, which no other mode
+    /// allows. The mode of two replicas never changes.
     fn may_change_mode(&self) -> bool {
         let majority = majority(self.members());
         let loses_volume = self.faults.contains(&Fault::LoseVolume);

@@ -141,8 +141,8 @@ impl World {
         }
     }
 
-    /// Waits until every machine has a voter again. The operator replaces lost replicas, and an administrator adds removed
-    /// ones.
+    /// Waits until every machine has a voter again. The operator replaces lost replicas, and an administrator adds
+    /// removed ones.
     async fn await_members(&mut self) {
         let end = self.now + REPLACEMENT_TIMEOUT;
         self.note_joined();

@@ -1,5 +1,5 @@
-//! The Secrets with the certificate of the internal port are damaged, deleted and replaced while messages flow. The mode
-//! is `Async`, where a wrong promotion would cost messages.
+//! The Secrets with the certificate of the internal port are damaged, deleted and replaced while messages flow. The
+//! mode is `Async`, where a wrong promotion would cost messages.
 
 use std::time::Duration;
 
@@ -17,6 +17,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
     description: "Async, three replicas: the internal certificate and its authority are replaced, and the leader stays",
     scope: Scope::Measured,
     run,
+};
+
+pub(super) const LOST: Scenario = Scenario {
+    name: "certificates_lost",
+    description: "Async, three replicas: all brokers refuse the operator for a while, and the leader stays",
+    scope: Scope::Cluster,
+    run: lose_secrets,
 };
 
 const SPEC: &str = "  replicas: 3
@@ -45,16 +52,32 @@ fn run(world: &World) -> Result<()> {
     changes.make("foreign authority, follower restarts", Restarts::Some, |deployment| {
         put_certificate(deployment, "ours", &format!("orders-peers.{}.svc", deployment.namespace()))?;
         deployment.patch_spec(r#"{"internal": {"secretName": "ours"}}"#)?;
-        // Open connections would hide a certificate that others refuse.
-        let brokers = deployment.brokers()?;
-        let follower =
-            brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
-        deployment.delete_until_replaced(
-            &format!("pod/{}", follower.member),
-            &[],
-            Duration::from_secs(60),
-        )?;
-        wait_replaced(deployment, "ours")
+        wait_replaced(deployment, "ours")?;
+        restart_follower(deployment)
+    })?;
+    let now = changes.deployment.leader(0)?;
+    ensure!(now == leader, "the leader was {leader:?}, now it is {now:?}");
+    changes.finish()
+}
+
+/// Open connections would hide a certificate that others refuse.
+fn restart_follower(deployment: &Deployment<'_>) -> Result<()> {
+    let brokers = deployment.brokers()?;
+    let follower = brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
+    deployment.delete_until_replaced(&format!("pod/{}", follower.member), &[], Duration::from_secs(60))?;
+    deployment.wait_healthy(Duration::from_secs(60)).map(drop)
+}
+
+/// An operator that starts without any Secret has to issue a certificate that no broker knows.
+fn lose_secrets(world: &World) -> Result<()> {
+    let mut changes = Changes::start(world, LOST.name, SPEC)?;
+    let leader = changes.deployment.leader(0)?;
+    changes.make("Secrets deleted without an operator", Restarts::None, |deployment| {
+        world.scale_operator(0)?;
+        deployment.kubectl(&["delete", "secret", MOUNTED, ISSUED])?;
+        world.scale_operator(2)?;
+        deployment.wait_problem("Ready", "Unauthenticated", &[&leader.pod])?;
+        deployment.fetch_credentials()
     })?;
     let now = changes.deployment.leader(0)?;
     ensure!(now == leader, "the leader was {leader:?}, now it is {now:?}");

@@ -91,6 +91,7 @@ pub fn all() -> &'static [Scenario] {
         certificates::SCENARIO,
         repairs::SCENARIO,
         problems::SCENARIO,
+        certificates::LOST,
         maintenance::SCENARIO,
         upgrade::SCENARIO,
         token_changed::SCENARIO,
@@ -103,7 +104,7 @@ pub fn all() -> &'static [Scenario] {
 
 /// The scenarios of a short test run. The others take minutes each, and nothing can run beside them.
 pub fn short() -> Vec<Scenario> {
-    let long = [maintenance::SCENARIO.name, upgrade::SCENARIO.name];
+    let long = [certificates::LOST.name, maintenance::SCENARIO.name, upgrade::SCENARIO.name];
     all().iter().filter(|scenario| !long.contains(&scenario.name)).copied().collect()
 }
 

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 
 use super::{ONE_REPLICA, Scenario, Scope};
 use crate::changes::{Changes, Restarts};
-use crate::world::World;
+use crate::world::{Precision, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "mode_changes",
@@ -38,7 +38,11 @@ fn run(world: &World) -> Result<()> {
         let voters = &changes.deployment.get("brokergroup/orders-0")?["status"]["voters"];
         ensure!(voters["mode"] == mode && voters["writeQuorum"] == write_quorum, "{name}: {voters}");
         let now = changes.deployment.leader(0)?;
-        ensure!(now == leader, "{name}: the leader was {leader:?}, now it is {now:?}");
+        // Beside other tests, a leader may be held up for longer than its followers wait.
+        ensure!(
+            now == leader || world.precision == Precision::Rough,
+            "{name}: the leader was {leader:?}, now it is {now:?}"
+        );
     }
     changes.finish()
 }

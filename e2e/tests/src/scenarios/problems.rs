@@ -1,4 +1,5 @@
-//! The status names what is wrong: replicas on one node, a full volume, and a broker that cannot start.
+//! The status names what is wrong: replicas on one node, a full volume, a broker that cannot start, and a scale-down
+//! that has to wait.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use mainstay_checker::{Moment, Options};
-use mainstay_clusters::{Provider, SMALL_STORAGE_CLASS};
+use mainstay_clusters::{Provider, SMALL_STORAGE_CLASS, wait_until};
 
 use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
 use crate::deployment::{Deployment, text};
@@ -36,11 +37,12 @@ fn run(world: &World) -> Result<()> {
 ",
         world.cluster().nodes()[0]
     );
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(&spec), ROLLOUT)?;
+    let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(&spec), ROLLOUT)?;
     deployment.wait_problem("FailoverReady", "SameNode", &[&world.cluster().nodes()[0]])?;
     if is_local {
         fill_volumes(&deployment)?;
         damage_volume(&deployment)?;
+        scale_down_to_damaged(&mut deployment)?;
     } else {
         log("volumes are neither filled nor damaged: only those of the local Kubernetes are within reach");
     }
@@ -70,9 +72,21 @@ fn fill(file: &Path) -> Result<()> {
 }
 
 fn damage_volume(deployment: &Deployment<'_>) -> Result<()> {
-    fs::write(volume(deployment, "orders-0-2")?.join("node"), "nonsense")?;
-    deployment.kill("orders-0-2")?;
-    deployment.wait_problem("Ready", "BrokersNotReady", &["orders-0-2", "has stopped", "damaged"])
+    fs::write(volume(deployment, "orders-0-0")?.join("node"), "nonsense")?;
+    deployment.kill("orders-0-0")?;
+    deployment.wait_problem("Ready", "BrokersNotReady", &["orders-0-0", "has stopped", "damaged"])
+}
+
+/// The good copies stay, although the spec asks for the first broker alone.
+fn scale_down_to_damaged(deployment: &mut Deployment<'_>) -> Result<()> {
+    deployment.patch_spec(r#"{"replicas": 1, "replication": {"mode": "None"}}"#)?;
+    wait_until("the reason of the delay", ROLLOUT, || {
+        let is_told =
+            deployment.events()?.iter().any(|(_, note)| note.contains("the copy of orders-0-0 is needed"));
+        Ok((!is_told).then(|| "no event has it".into()))
+    })?;
+    ensure!(deployment.processes()?.len() == 3, "a pod with a good copy was deleted");
+    Ok(())
 }
 
 /// The folder on this machine behind the volume of a pod.

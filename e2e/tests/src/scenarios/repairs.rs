@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use mainstay_clusters::wait_until;
 
-use super::{Scenario, Scope, THREE_REPLICAS, manifest};
+use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, manifest};
 use crate::changes::{Changes, Restarts};
 use crate::deployment::Deployment;
 use crate::world::World;
@@ -52,7 +52,25 @@ fn run(world: &World) -> Result<()> {
         deployment.wait_problem("Ready", "BrokersNotReady", &["orders-0-", "mainstay-broker:missing"])?;
         deployment.patch_spec(r#"{"image": "mainstay-broker:dev", "imagePullPolicy": "IfNotPresent"}"#)
     })?;
-    changes.finish()
+    let deployment = changes.judge()?;
+    delete_owners(&deployment)?;
+    deployment.remove()
+}
+
+/// With `whenDeleted: Delete`, the volumes go with the cluster, but not with its StatefulSet.
+fn delete_owners(deployment: &Deployment<'_>) -> Result<()> {
+    let queues = || deployment.mainstay(&["topic", "describe", "orders"]);
+    let (before, pods) = (queues()?, deployment.processes()?);
+    deployment.delete_until_replaced("statefulset/orders-0", &[], MENDED)?;
+    wait_until("new pods with all messages", ROLLOUT, || {
+        let is_back = deployment.processes()?.is_disjoint(&pods) && queues().is_ok_and(|now| now == before);
+        Ok((!is_back).then(|| "not yet".into()))
+    })?;
+    deployment.kubectl(&["delete", "brokercluster/orders"])?;
+    wait_until("the claims to be deleted", ROLLOUT, || {
+        Ok(Some(deployment.kubectl(&["get", "pvc", "--output=name"])?).filter(|left| !left.is_empty()))
+    })
+    .map(drop)
 }
 
 fn wait_field(deployment: &Deployment<'_>, object: &str, field: &str, value: &str) -> Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mainstay_checker::Options;
+use mainstay_clusters::wait_until;
 use serde_json::Value;
 
 use super::{ROLLOUT, Scenario, Scope, ensure_clean, namespace};
@@ -44,7 +45,9 @@ fn run(world: &World) -> Result<()> {
 /// Deletes the cluster and creates it again, at first without its second group.
 fn recreate(deployment: &mut Deployment<'_>, manifest: &str) -> Result<()> {
     deployment.kubectl(&["delete", "brokerclusters", "--all"])?;
-    deployment.kubectl(&["wait", "--for=delete", "pods", "--all", "--timeout=60s"])?;
+    wait_until("the pods to end", ROLLOUT, || {
+        Ok((!deployment.processes()?.is_empty()).then(|| "some still run".into()))
+    })?;
     let file = deployment.world().results().join("one-group.yaml");
     std::fs::write(&file, manifest.replace("groups: 2", "groups: 1"))?;
     deployment.kubectl(&["apply", "--filename", &file.to_string_lossy()])?;

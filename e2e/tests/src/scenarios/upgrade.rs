@@ -23,6 +23,8 @@ fn run(world: &World) -> Result<()> {
         deployment.patch_spec(r#"{"internal": null}"#)
     })?;
     changes.spec("image, from the previous version", Restarts::All, r#"{"image": "mainstay-broker:dev"}"#)?;
+    // Brokers of the previous version close their port before the Service has left them out.
+    changes.excuse("pinned");
     changes.spec("token to mutual TLS", Restarts::All, r#"{"internal": {"authentication": "MutualTls"}}"#)?;
     let refusal = changes.deployment.brokers().err().map(|error| format!("{error:#}")).unwrap_or_default();
     ensure!(refusal.contains("needs a certificate"), "the token is not refused: {refusal}");

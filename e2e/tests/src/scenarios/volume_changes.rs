@@ -1,4 +1,5 @@
-//! Volumes cannot grow, move to a class that does not exist, move to one that does, and grow there, while messages flow.
+//! Volumes cannot grow, move to a class that does not exist, move to one that does, and grow there, while messages
+//! flow.
 
 use anyhow::{Context, Result, ensure};
 use mainstay_clusters::SECOND_STORAGE_CLASS;

@@ -104,7 +104,13 @@ impl Traffic {
         options: &TrafficOptions,
     ) -> Result<()> {
         let endpoint = format!("{}:8081", text(&deployment.get("service/orders")?["spec"]["clusterIP"]));
-        self.add(Client::producer(deployment, options, &endpoint, "pinned-producer", None)?)
+        self.add(Client::producer(
+            deployment,
+            options,
+            &endpoint,
+            &format!("pinned-{}", options.language),
+            None,
+        )?)
     }
 
     fn add(&mut self, mut producer: Client) -> Result<()> {

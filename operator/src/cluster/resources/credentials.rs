@@ -77,8 +77,8 @@ pub enum SilentBrokers {
     Ignored,
 }
 
-/// The first broker that holds up the step after the `mounted` files. `loaded` has each broker with the revision that it
-/// reports, if it answers.
+/// The first broker that holds up the step after the `mounted` files. `loaded` has each broker with the revision that
+/// it reports, if it answers.
 pub fn lagging_broker<'a>(
     mounted: &CertificateFiles,
     loaded: &'a [(String, Option<String>)],

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kube::{ResourceExt, core::DynamicObject};
-use mainstay_crds::cluster::{PullPolicy, WhenDeleted};
+use mainstay_crds::cluster::PullPolicy;
 use serde_json::{Value, json};
 
 use super::{
@@ -106,18 +106,13 @@ pub fn stateful_set(
     let is_replaced = own_digest.is_some_and(|digest| *digest != configuration.digest);
     let replaced = is_replaced.then(|| existing.revision.clone().ok_or(Unobserved));
     let equal_revisions = existing.equal_revisions.clone().followed_by(restart_digest, replaced)?;
-    let when_deleted = match plan.spec.storage.when_deleted {
-        // A StatefulSet that is about to be replaced must not own any claim.
-        WhenDeleted::Delete if !existing.has_other_class(plan) => "Delete",
-        WhenDeleted::Delete | WhenDeleted::Retain => "Retain",
-    };
     let claims = existing.volume_claim_templates.clone().unwrap_or_else(|| claims(plan));
     let spec = json!({ "spec": {
         "replicas": pods,
         "serviceName": names::peers(cluster),
         "podManagementPolicy": "Parallel",
         "updateStrategy": { "type": "OnDelete" },
-        "persistentVolumeClaimRetentionPolicy": { "whenDeleted": when_deleted, "whenScaled": "Retain" },
+        "persistentVolumeClaimRetentionPolicy": { "whenDeleted": "Retain", "whenScaled": "Retain" },
         "selector": { "matchLabels": selector(cluster, group) },
         "template": template(plan, group, &configuration.name, &configuration.digest, image),
         "volumeClaimTemplates": claims,

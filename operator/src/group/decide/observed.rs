@@ -152,7 +152,8 @@ pub struct Member {
     pub ordinal: usize,
     pub pod: Option<Pod>,
     pub report: Option<Report>,
-    /// Its last answer, a few seconds ago at most, was that it refuses the operator's credentials. So it runs, and may lead.
+    /// Its last answer, a few seconds ago at most, was that it refuses the operator's credentials. So it runs, and may
+    /// lead.
     pub refuses_credentials: bool,
 }
 

@@ -54,7 +54,10 @@ pub fn next_action(
     memory: &mut Memory,
     now: Moment,
 ) -> Option<Action> {
-    let outdated = |member: &&Member| member.pod.as_ref().is_some_and(|pod| pod.outdated && !pod.deleting);
+    let outdated = |member: &&Member| {
+        member.pod.as_ref().is_some_and(|pod| pod.outdated && !pod.deleting)
+            && !volumes::goes_with_pod(observed, member)
+    };
     let leads = |member: &&Member| leader.is_some_and(|leader| leader.member == member.name);
     let last_eviction = memory.eviction.take();
     if !is_healthy(observed, leader, memory, now) {

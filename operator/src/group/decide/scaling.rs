@@ -189,8 +189,8 @@ fn check_versions(observed: &Observed) -> Result<(), String> {
     }
 }
 
-/// The next step to another kind of mode. The write quorum is a majority meanwhile: if every member were needed, one that
-/// is lost in the middle of the change would keep it from ending.
+/// The next step to another kind of mode. The write quorum is a majority meanwhile: if every member were needed, one
+/// that is lost in the middle of the change would keep it from ending.
 fn mode_step(mode: Mode, leader: &Report) -> NewMode {
     let voters = leader.voters.len();
     let majority = majority(voters);

@@ -160,15 +160,14 @@ fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> C
     }
     let outdated = |member: &&Member| member.pod.as_ref().is_some_and(|pod| pod.outdated);
     let old = observed.wanted_members().filter(outdated).count();
-    if old > 0 {
-        let mut message = format!("{old} of {all} brokers run an outdated version or configuration");
+    let restarts =
+        (old > 0).then(|| format!("{old} of {all} brokers run an outdated version or configuration"));
+    let moves = waits.volumes.map(|why| (reason::MOVING_VOLUMES, why.to_owned()));
+    if let Some((reason, mut message)) = moves.or(restarts.map(|why| (reason::ROLLING_OUT, why))) {
         if let Some(pod) = waits.eviction {
             message += &format!("; {pod} cannot be evicted, perhaps because of a PodDisruptionBudget");
         }
-        return no(reason::ROLLING_OUT, message);
-    }
-    if let Some(message) = waits.volumes {
-        return no(reason::MOVING_VOLUMES, message.to_owned());
+        return no(reason, message);
     }
     ConditionUpdate::new(condition::READY, true, reason::AS_EXPECTED, format!("{all} brokers are ready"))
 }

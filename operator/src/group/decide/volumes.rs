@@ -89,6 +89,11 @@ pub(super) fn is_due(observed: &Observed, memory: &Memory, member: &Member) -> b
     deleting.map_or_else(|| claims(observed).any(is_own), is_own) && obstacle(observed, memory).is_none()
 }
 
+/// Whether the volume would go with the pod, because its claim is being deleted.
+pub(super) fn goes_with_pod(observed: &Observed, member: &Member) -> bool {
+    claims(observed).any(|(other, claim)| other.name == member.name && claim.state == ClaimState::Deleting)
+}
+
 /// Remembers that the rollout evicts this follower of a healthy group, if its volume may go with it.
 pub(super) fn note_eviction(observed: &Observed, leader: Leader<'_>, memory: &mut Memory, member: &Member) {
     let claim = observed.outdated_claims.iter().find(|claim| claim.member == member.name);

@@ -45,6 +45,7 @@ struct State {
     refuses_changes: bool,
     /// The answer to `CheckDrained`.
     backlog: Option<String>,
+    backlog_checks: usize,
     /// Member and epoch of every order.
     orders: Vec<(usize, u64)>,
     /// Member and epoch of every lease.
@@ -104,6 +105,7 @@ impl FakeGroup {
             changes: Vec::new(),
             refuses_changes: false,
             backlog: None,
+            backlog_checks: 0,
             orders: Vec::new(),
             leases: Vec::new(),
             forced_memberships: Vec::new(),
@@ -167,6 +169,10 @@ impl FakeGroup {
     /// The addresses that the operator has told a broker.
     pub fn addresses(&self, ordinal: usize) -> SetAddressesRequest {
         self.state.lock().expect("lock").nodes[ordinal].addresses.clone()
+    }
+
+    pub fn backlog_checks(&self) -> usize {
+        self.state.lock().expect("lock").backlog_checks
     }
 
     pub fn set_backlog(&self, backlog: Option<&str>) {
@@ -323,6 +329,7 @@ impl Control for FakeBroker {
         request: Request<CheckDrainedRequest>,
     ) -> Result<Response<CheckDrainedResponse>, Status> {
         self.authorized(request).map_err(|status| *status)?;
+        self.state.lock().expect("lock").backlog_checks += 1;
         Ok(Response::new(CheckDrainedResponse { backlog: self.state.lock().expect("lock").backlog.clone() }))
     }
 
