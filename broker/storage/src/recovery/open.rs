@@ -86,7 +86,8 @@ impl LogCore {
         let same_boot = before.boot != 0 && before.boot == fs.boot_id();
         let async_flush = options.flush != Flush::Sync;
         let lost = (before.async_flush || async_flush) && !before.clean && !same_boot;
-        let doubtful = scan.torn_tail.is_some() && !checkpoint.was_intact();
+        // With flush Async, batches after the checkpoint were acknowledged, and damage in them looks like a torn write.
+        let doubtful = scan.torn_tail.is_some() && (before.async_flush || !checkpoint.was_intact());
         let incomplete = before.incomplete || lost || doubtful;
         checkpoint.store(Checkpoint {
             durable: end,

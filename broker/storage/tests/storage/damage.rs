@@ -333,6 +333,23 @@ fn the_handle_repairs_while_others_write() {
 }
 
 #[test]
+fn damage_in_an_acknowledged_batch_that_was_not_flushed_makes_the_log_incomplete() {
+    for flush in [Flush::Sync, Flush::Async { interval: Duration::from_secs(3600) }] {
+        let fs = MemFileSystem::new(6);
+        let (mut core, _) = open_core_with(&fs, "/data", flush).unwrap();
+        core.append(&LogModel::new().write_many(epoch(1), 2, 100)).unwrap();
+        let fs = fs.kill();
+        fs.corrupt(&segments(&fs, "/data")[0], |content| {
+            *content.iter_mut().rfind(|byte| **byte != 0).unwrap() ^= 1;
+        })
+        .unwrap();
+        let (_, recovered) = open_core_with(&fs, "/data", flush).unwrap();
+        assert!(recovered.torn_tail.is_some());
+        assert_eq!(recovered.incomplete, flush != Flush::Sync, "with flush Sync it was never acknowledged");
+    }
+}
+
+#[test]
 fn a_log_stays_incomplete_until_it_is_set_complete() {
     let lazy = Flush::Async { interval: Duration::from_secs(3600) };
     let opened = |fs: &MemFileSystem, flush| open_core_with(fs, "/data", flush).unwrap();
