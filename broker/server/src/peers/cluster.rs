@@ -124,6 +124,16 @@ impl Cluster {
         self.inner.addresses.borrow().clone()
     }
 
+    /// Waits until this broker's group takes no new messages, or the broker has stopped.
+    pub(crate) async fn until_leaving(&self) {
+        let _ = self
+            .inner
+            .addresses
+            .clone()
+            .wait_for(|addresses| addresses.is_leaving(self.inner.config.group))
+            .await;
+    }
+
     /// The channel to a member, by its name.
     pub fn member(&self, name: &str) -> Option<PeerChannel> {
         self.channels(name).map(|channels| channels.calls)

@@ -147,9 +147,11 @@ impl ClientApi {
 
     /// Whether this broker group takes no new messages.
     fn is_leaving(&self) -> bool {
-        let own = self.inner.config.group;
-        // Most sends need no look at the addresses.
-        own.0 >= self.inner.config.initial_groups() && self.inner.cluster.addresses().is_leaving(own)
+        self.can_leave() && self.inner.cluster.addresses().is_leaving(self.inner.config.group)
+    }
+
+    fn can_leave(&self) -> bool {
+        self.inner.config.group.0 >= self.inner.config.initial_groups()
     }
 
     fn knows_group(&self, group: GroupId) -> bool {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::Stream;
-use mainstay_messaging::{Filter, QueueSelection, Receive};
+use mainstay_messaging::{Delivery, Filter, QueueSelection, Receive};
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::{Code, ReceiveMessageRequest, ReceiveMessageResponse, Status};
+use mainstay_replica::ReceiveError;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Streaming};
 
@@ -33,6 +34,8 @@ use super::times::{lookup_end, poll_end, receive_visibility_timeout, relay_end, 
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping broker waits for the answers to polls.
 const LAST_ANSWERS: Duration = Duration::from_millis(500);
+/// Longest wait for a message in a broker group that leaves.
+const LEAVING_POLL: Duration = Duration::from_millis(50);
 
 pub(super) type ReceiveStream =
     Pin<Box<dyn Stream<Item = Result<ReceiveMessageResponse, tonic::Status>> + Send>>;
@@ -139,6 +142,32 @@ impl ClientApi {
         ClientDelivery { api: self.clone(), recipient: Arc::new(recipient), auto_renewal }
     }
 
+    /// Waits for messages. A broker group that leaves gets no new ones, so its polls end early: a simple consumer reads
+    /// nothing from the other groups meanwhile.
+    async fn poll(
+        &self,
+        receive: Receive,
+        filter: MessageFilter,
+        end: Instant,
+    ) -> Result<Vec<Delivery>, ReceiveError> {
+        let poll = |end| async move {
+            match filter {
+                MessageFilter::Tags(_) => self.inner.group.receive(receive, end).await,
+                MessageFilter::Sql(condition) => {
+                    self.inner.group.receive_where(receive, condition, end).await
+                }
+            }
+        };
+        if self.is_leaving() {
+            return poll(end.min(Instant::now() + LEAVING_POLL)).await;
+        }
+        tokio::select! {
+            biased;
+            received = poll(end) => received,
+            () = self.inner.cluster.until_leaving(), if self.can_leave() => Ok(Vec::new()),
+        }
+    }
+
     async fn receive_locally(
         &self,
         caller: &Caller,
@@ -170,12 +199,7 @@ impl ClientApi {
             attempt_id: request.attempt_id.clone(),
             by: caller.client_name(),
         };
-        let received = match filter {
-            MessageFilter::Tags(_) => self.inner.group.receive(receive, poll_end).await,
-            MessageFilter::Sql(condition) => {
-                self.inner.group.receive_where(receive, condition, poll_end).await
-            }
-        };
+        let received = self.poll(receive, filter, poll_end).await;
         let deliveries = match received {
             Ok(deliveries) => deliveries,
             Err(error) => return Err(error_codes::receive_error(&error)?.into()),

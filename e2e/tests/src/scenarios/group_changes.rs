@@ -23,6 +23,8 @@ fn run(world: &World) -> Result<()> {
     // This consumer group never reads in the second broker group.
     changes.deployment.mainstay(&["message", "receive", "orders", "--group", "late", "--count", "1"])?;
     changes.spec("groups 1 to 2", Restarts::None, r#"{"groups": 2}"#)?;
+    // A simple consumer waits at one queue after the other, also at new ones that no producer knows yet.
+    changes.excuse("consumer");
     changes.deployment.wait_healthy(Duration::from_secs(30))?;
     // Clients ask for the route every 30 s.
     wait_until("messages in the new group", Duration::from_secs(60), || {

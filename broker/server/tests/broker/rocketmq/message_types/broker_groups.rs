@@ -177,6 +177,10 @@ async fn a_broker_group_that_leaves_takes_no_messages_and_tells_which_are_still_
     client.acknowledge("g", "%DLQ%elsewhere", &[handle(&got[0])]).await;
     assert_eq!(backlog(&second).await.unwrap(), None);
 
+    let began = Instant::now();
+    assert!(receive("g", "dev-1", "t").await.is_empty());
+    assert!(began.elapsed() < LONG / 2, "the consumer was kept from the other broker groups");
+
     second.learn_groups_of(&second, Departure::Unrouted).await;
     assert_eq!(routed(&client, "t").await, [("dev-0".to_owned(), 0)]);
     first.stop().await;
