@@ -20,6 +20,8 @@ use super::replica::Replica;
 const MAX_DELAY: Duration = Duration::from_millis(500);
 /// Pause between two attempts, so that leadership does not move in circles when every disk is slow.
 const HUNG_DISK_PAUSE: Duration = Duration::from_secs(30);
+/// The same for a log that cannot be read. If no replica can read a message, a leader must stay long enough to pass it.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 
 /// A requested leadership transfer that waits for pending requests.
 #[derive(Debug)]
@@ -81,7 +83,8 @@ impl Replica {
 
     /// Called when part of this replica's log cannot be read. Another replica may still have it.
     pub(super) fn step_down_if_unreadable(&mut self, now: Instant) {
-        if self.core.next_entry().is_some() {
+        if self.core.next_entry().is_some() && now >= self.next_unreadable_transfer {
+            self.next_unreadable_transfer = now + UNREADABLE_PAUSE;
             warn!(group = %self.identity.group, "log cannot be read: transferring leadership");
             self.process_event(Event::StepDown { to: None }, now);
         }

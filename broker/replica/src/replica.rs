@@ -124,6 +124,8 @@ pub struct Replica {
     pub(super) copy_schedule: CopySchedule,
     pub(super) usage: Usage,
     pub(super) hung_disk: HungDisk,
+    /// The earliest leadership transfer because of an unreadable log.
+    pub(super) next_unreadable_transfer: Instant,
     /// When the last warning was logged for each blocked consumer group.
     pub(super) blocked: foldhash::HashMap<GroupName, Instant>,
     /// The free space on this replica's disk, as the log last reported it.

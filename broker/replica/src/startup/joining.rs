@@ -237,6 +237,7 @@ impl JoiningReplica {
             copy_schedule: CopySchedule::new(instant),
             usage: Usage::new(instant),
             hung_disk: HungDisk::new(settings.timing.election.end, instant),
+            next_unreadable_transfer: instant,
             blocked: foldhash::HashMap::default(),
             space,
             stored_membership_version: 0,

@@ -108,15 +108,17 @@ impl Broker {
 
     /// Reads the messages of deliveries. Unreadable ones are delivered again, by another leader if there is one.
     fn load(&self, deliveries: &[Delivery], context: &mut Context<'_>) -> Reply {
-        let mut messages = Vec::new();
+        let (mut messages, mut is_damaged) = (Vec::new(), false);
         for delivery in deliveries {
             context.oracle.delivered(context.node, delivery.record.index);
             if let Some(message) = self.message(delivery.record) {
                 messages.push(ReceivedMessage { delivery: *delivery, message });
+            } else {
+                is_damaged |= delivery.record.index >= self.reader.log.first();
             }
         }
         let unreadable = deliveries.len() - messages.len();
-        if unreadable > 0 {
+        if is_damaged {
             self.send(ReplicaInput::LogUnreadable);
         }
         Reply::Messages { messages, unreadable }
