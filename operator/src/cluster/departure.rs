@@ -22,7 +22,7 @@ use super::{
     group_tasks::GroupTasks,
     resources::{
         Plan, addresses,
-        groups::{departure, has_formed},
+        groups::{departure, group_of, has_formed},
         objects::Kind,
     },
     status::Refusal,
@@ -109,7 +109,7 @@ impl Removal<'_> {
 
     /// Whether the group has had neither a leader nor a volume.
     fn has_never_run(&self, group: &BrokerGroup) -> bool {
-        let mut claims = self.claims.iter().filter(|claim| volumes::group_of(claim) == Some(number(group)));
+        let mut claims = self.claims.iter().filter(|claim| group_of(claim) == Some(number(group)));
         !has_formed(group) && claims.all(volumes::is_empty)
     }
 

@@ -16,7 +16,7 @@ use tracing::info;
 
 use super::{
     apply::{self, AppliedGroups, ApplyError},
-    resources::{Plan, objects::Kind},
+    resources::{Plan, groups::group_of, objects::Kind},
     status::Refusal,
     volumes,
 };
@@ -77,7 +77,7 @@ pub(super) fn pending(
 
 /// Whether this claim is replaced, now or when its broker returns.
 pub(super) fn is_replaced(plan: &Plan, applied: &AppliedGroups, claim: &PersistentVolumeClaim) -> bool {
-    let group = volumes::group_of(claim).and_then(|group| applied.get(&group));
+    let group = group_of(claim).and_then(|group| applied.get(&group));
     group.is_some_and(|group| {
         group.stateful_set.has_other_class(plan) || is_outdated(claim, group.stateful_set.target_class())
     })

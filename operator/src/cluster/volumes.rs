@@ -12,7 +12,7 @@ use tracing::info;
 
 use super::{
     apply,
-    resources::{Identity, Plan, objects, quantity::bytes},
+    resources::{Identity, Plan, groups::group_of, objects, quantity::bytes},
     status::Refusal,
 };
 use crate::names;
@@ -29,10 +29,6 @@ pub(super) async fn claims(
         group_of(claim).is_some_and(|group| names::is_pod_or_claim(&identity.name, group, &claim.name_any()))
     });
     Ok(claims)
-}
-
-pub(super) fn group_of(claim: &PersistentVolumeClaim) -> Option<u32> {
-    claim.labels().get(names::GROUP_LABEL)?.parse().ok()
 }
 
 /// Makes the cluster an owner of its claims if they should go with it, and otherwise not. StatefulSets own none, or

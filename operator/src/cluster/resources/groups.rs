@@ -38,7 +38,7 @@ impl ExistingGroups {
         // were added later have claims with the annotation.
         let running = existing.count();
         for claim in claims.iter().filter(|claim| claim.metadata.deletion_timestamp.is_none()) {
-            let group = claim.labels().get(names::GROUP_LABEL).and_then(|label| label.parse().ok());
+            let group = group_of(claim);
             let is_left = running > 0
                 && initial_groups(&claim.metadata).is_none()
                 && group.is_some_and(|group: u32| group >= running);
@@ -70,6 +70,11 @@ impl ExistingGroups {
 /// The number of groups that the cluster of this object was created with, if the object says it.
 fn initial_groups(metadata: &ObjectMeta) -> Option<u32> {
     metadata.annotations.as_ref()?.get(names::INITIAL_GROUPS_ANNOTATION)?.parse().ok()
+}
+
+/// The number of the broker group that this claim belongs to.
+pub fn group_of(claim: &PersistentVolumeClaim) -> Option<u32> {
+    claim.labels().get(names::GROUP_LABEL)?.parse().ok()
 }
 
 /// Whether the operator has seen a leader of this group.
