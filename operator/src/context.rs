@@ -1,9 +1,6 @@
 //! Shared by the reconcilers: Kubernetes client, lease, metrics, settings and clock.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -12,6 +9,7 @@ use kube::{
     Client,
     client::{Body, ClientBuilder},
 };
+use tokio::time::Instant;
 use tower::{BoxError, Service, timeout::TimeoutLayer};
 
 use crate::{group::decide::observed::Moment, leader_election::elector::ActiveLease, metrics::Metrics};

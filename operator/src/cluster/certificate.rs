@@ -4,7 +4,7 @@
 //! Invariant: a change of either Secret never reaches the brokers in one step, unless nobody knows a valid copy any
 //! more.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::{Api, Client, ResourceExt, api::PostParams};
@@ -12,6 +12,7 @@ use mainstay_proto::tls::{
     AUTHORITIES_FILE, CHAIN_FILE, CertificateError, CertificateFiles, CurrentCertificate, KEY_FILE,
     PeerCertificate,
 };
+use tokio::time::Instant;
 use tracing::info;
 
 use super::{

@@ -5,8 +5,6 @@
 //! Invariant: a group is deleted only if it never had a volume, or if it has no needed message after every broker has
 //! known for [`crate::context::Settings::route_lifetime`] that it takes no new ones.
 
-use std::time::Instant;
-
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::{
     Api, ResourceExt,
@@ -15,6 +13,7 @@ use kube::{
 };
 use mainstay_crds::{BrokerGroup, condition::reason, group::Departure};
 use serde_json::json;
+use tokio::time::Instant;
 use tracing::info;
 
 use super::{

@@ -84,7 +84,7 @@ struct ClusterReconciler<'a> {
     credentials: ClusterCredentials,
     groups: GroupTasks,
     /// Since when no broker names the group that leaves in its routes.
-    unrouted_since: Option<std::time::Instant>,
+    unrouted_since: Option<Instant>,
     /// Generation of the `BrokerCluster` that was last reconciled, successfully or not.
     reconciled: Option<Option<i64>>,
     applied: Option<Applied>,

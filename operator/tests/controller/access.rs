@@ -83,7 +83,7 @@ impl Log {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_administrators_secret_is_created_once_and_never_revealed() {
     let log = Log::capture();
     let api = FakeApi::new();
@@ -148,7 +148,7 @@ async fn the_administrators_secret_is_created_once_and_never_revealed() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_spec_waits_for_its_secret_and_running_brokers_do_not_need_it() {
     let api = FakeApi::new();
     let brokers = FakeGroup::start("orders-0", 3, 2, "secret").await;
@@ -178,7 +178,7 @@ async fn a_spec_waits_for_its_secret_and_running_brokers_do_not_need_it() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_secret_with_another_owner_is_not_used_for_the_administrator() {
     let api = FakeApi::new();
     put_secret(&api);
@@ -195,7 +195,7 @@ async fn a_secret_with_another_owner_is_not_used_for_the_administrator() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn brokers_never_get_an_invalid_certificate() {
     let api = FakeApi::new();
     put_secret(&api);
@@ -221,7 +221,7 @@ async fn brokers_never_get_an_invalid_certificate() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_is_ready_only_when_every_broker_runs_the_newest_spec() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));

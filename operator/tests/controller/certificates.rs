@@ -122,7 +122,7 @@ fn data(name: &str, days: u64) -> Value {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_old_certificate_is_renewed_and_files_that_were_changed_by_hand_return() {
     let api = FakeApi::new();
     api.put(CLUSTER, cluster(sync_spec()));
@@ -142,7 +142,7 @@ async fn an_old_certificate_is_renewed_and_files_that_were_changed_by_hand_retur
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_certificate_with_another_name_reaches_no_broker() {
     let api = FakeApi::new();
     let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "ours" }, "data": data("shop", 1) });

@@ -38,7 +38,7 @@ fn put_slice(api: &FakeApi, name: &str, controller: &str) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn routes_lead_to_addresses_that_outlive_pods() {
     let api = FakeApi::new();
     api.put(CLUSTER, cluster(sync_spec()));
@@ -59,7 +59,7 @@ async fn routes_lead_to_addresses_that_outlive_pods() {
 }
 
 /// Older operators created the Service with a selector. When it is removed, Kubernetes keeps the addresses of the pods.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn addresses_of_pods_are_replaced_without_a_gap() {
     let (api, _brokers) = replicas_with_pods(2).await;
     api.put(

@@ -63,7 +63,7 @@ fn with_access_control() -> Value {
     spec
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_config_map_is_kept_until_nothing_refers_to_it() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -118,7 +118,7 @@ async fn a_config_map_is_kept_until_nothing_refers_to_it() {
 }
 
 /// Older operators created ConfigMaps without a hash in the name.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pods_of_an_older_operator_keep_running_with_their_config_map() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -151,7 +151,7 @@ async fn pods_of_an_older_operator_keep_running_with_their_config_map() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_operator_that_is_not_active_deletes_no_config_map() {
     let api = FakeApi::new();
     api.put(

@@ -1,19 +1,17 @@
 //! Failover: which replica becomes the leader, and when.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use http::Method;
 use serde_json::json;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::specs::no_writes;
 use crate::support::eventually;
 use crate::world::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_sync_group_elects_a_leader_and_fails_over() {
     let (api, mut brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -58,7 +56,7 @@ async fn a_sync_group_elects_a_leader_and_fails_over() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_async_leader_gets_a_lease_and_its_successor_waits_until_it_expires() {
     let (api, mut brokers) = replicas_with_pods(3).await;
     api.put(CLUSTER, cluster(json!({ "replicas": 3, "replication": { "mode": "Async" } })));
@@ -81,7 +79,7 @@ async fn an_async_leader_gets_a_lease_and_its_successor_waits_until_it_expires()
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_slow_api_server_does_not_delay_the_renewal_of_the_lease() {
     let (api, brokers) = replicas_with_pods(3).await;
     api.put(CLUSTER, cluster(json!({ "replicas": 3, "replication": { "mode": "Async" } })));
@@ -104,7 +102,7 @@ async fn a_slow_api_server_does_not_delay_the_renewal_of_the_lease() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_lease_is_renewed_while_the_broker_group_is_being_read() {
     let (api, brokers) = replicas_with_pods(3).await;
     let brokers = Arc::new(brokers);

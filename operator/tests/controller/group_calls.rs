@@ -39,7 +39,7 @@ async fn group(api: &FakeApi) -> (BrokerGroup, GroupApi) {
     (object.clone(), GroupApi::new(context(api.client(), 1), object))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_status_is_written_only_if_the_group_has_not_changed() {
     let api = FakeApi::new();
     let (mut object, calls) = group(&api).await;
@@ -54,7 +54,7 @@ async fn a_status_is_written_only_if_the_group_has_not_changed() {
     assert_eq!(calls.call(ApiRequest::ReadGroup).await.err(), Some(CallError::NotFound));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn only_evictions_depend_on_pod_disruption_budgets() {
     let api = FakeApi::new();
     let brokers = FakeGroup::start("orders-0", 3, 2, "secret").await;
@@ -93,7 +93,7 @@ fn tokens(current: &str) -> Credentials {
     credentials
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_newest_event_that_explains_a_failure_is_read() {
     let api = FakeApi::new();
     let (_, calls) = group(&api).await;
@@ -124,7 +124,7 @@ async fn the_newest_event_that_explains_a_failure_is_read() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn brokers_get_orders_and_forced_memberships() {
     let group = FakeGroup::start("orders-0", 3, 1, "secret").await;
     let group = &group;
@@ -161,7 +161,7 @@ async fn brokers_get_orders_and_forced_memberships() {
     assert_eq!(refused.err(), Some(CallError::Unauthenticated));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_eviction_is_tried_again_until_it_is_allowed() {
     let (api, brokers) = replicas_with_pods(2).await;
     (0..3).for_each(|ordinal| put_pod_of(&api, &brokers, ordinal, "revision-0"));
@@ -179,7 +179,7 @@ async fn an_eviction_is_tried_again_until_it_is_allowed() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_eviction_that_takes_long_ends_when_the_pod_is_needed() {
     let (api, brokers) = replicas_with_pods(2).await;
     (0..3).for_each(|ordinal| put_pod_of(&api, &brokers, ordinal, "revision-0"));

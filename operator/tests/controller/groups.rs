@@ -119,7 +119,7 @@ fn set_groups(api: &FakeApi, groups: u32) {
 const SECOND_SET: &str = "/apis/apps/v1/namespaces/default/statefulsets/orders-1";
 const SECOND_GROUP: &str = "/apis/mainstay.dev/v1alpha1/namespaces/default/brokergroups/orders-1";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_re_created_cluster_must_name_every_group_that_has_volumes() {
     let api = FakeApi::new();
     put_secret(&api);
@@ -141,7 +141,7 @@ async fn a_re_created_cluster_must_name_every_group_that_has_volumes() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn brokers_learn_of_a_new_group_when_it_has_had_a_leader() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -183,7 +183,7 @@ async fn wait_message(api: &FakeApi, text: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back() {
     let (api, first) = replicas_with_pods(2).await;
     let second = first.start_second().await;
@@ -233,7 +233,7 @@ async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back(
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_that_never_got_a_volume_is_removed_without_its_brokers() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));

@@ -2,7 +2,7 @@
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -14,6 +14,7 @@ use mainstay_operator::{
         elector::{ActiveLease, LeaderElector},
     },
 };
+use tokio::time::Instant;
 
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -36,7 +37,7 @@ fn elector(api: &FakeApi, identity: &str) -> (LeaderElector, ActiveLease) {
     (elector, active_lease)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_operator_is_active_and_the_other_takes_over() {
     let api = FakeApi::new();
     let (mut first, first_lease) = elector(&api, "first");
@@ -71,7 +72,7 @@ async fn one_operator_is_active_and_the_other_takes_over() {
         .expect("the operator that lost the lease notices");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_operator_that_loses_the_lease_stops_its_tasks_and_starts_them_again_with_the_next_lease() {
     let api = FakeApi::new();
     let (operator, _) = elector(&api, "first");

@@ -29,7 +29,7 @@ fn owned(api: &FakeApi) -> Vec<(String, Value)> {
     objects
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleted_and_changed_objects_are_restored_soon() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -55,7 +55,7 @@ async fn deleted_and_changed_objects_are_restored_soon() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_cluster_adopts_the_objects_of_an_earlier_one_with_its_name() {
     let (api, brokers) = replicas_with_pods(2).await;
     let mut secret = api.get(SECRET).expect("there");
@@ -97,7 +97,7 @@ async fn apply_for(api: &FakeApi, uid: &str) -> Result<AppliedGroups, ApplyError
 }
 
 /// Its reconciler may hear of the deletion later than of the objects that `--cascade=orphan` has released.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deleted_cluster_adopts_nothing() {
     let api = FakeApi::new();
     let labels =

@@ -27,7 +27,7 @@ fn pods(api: &FakeApi) -> Value {
     api.get(SET).expect("there")["spec"]["replicas"].clone()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_grows_and_shrinks_and_its_pods_stay_the_same() {
     let api = FakeApi::new();
     let brokers = FakeGroup::start("orders-0", 3, 1, "secret").await;

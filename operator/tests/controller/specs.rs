@@ -1,8 +1,9 @@
 //! Specs are applied once. Errors in a spec are reported, and running brokers are not changed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::support::{api::FakeApi, eventually};
 use crate::world::*;
@@ -19,7 +20,7 @@ pub(crate) async fn no_writes(api: &FakeApi) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_in_the_desired_state_is_not_written_again() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -48,7 +49,7 @@ async fn a_cluster_in_the_desired_state_is_not_written_again() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_without_disk_space_is_reported_in_the_status() {
     let (api, brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -68,7 +69,7 @@ async fn a_leader_without_disk_space_is_reported_in_the_status() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_spec_is_reported_and_running_brokers_are_not_changed() {
     let (api, mut brokers) = replicas_with_pods(2).await;
     api.put(CLUSTER, cluster(sync_spec()));
@@ -117,7 +118,7 @@ async fn an_invalid_spec_is_reported_and_running_brokers_are_not_changed() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn objects_with_another_owner_are_not_taken_over() {
     let api = FakeApi::new();
     let theirs = json!({
@@ -138,7 +139,7 @@ async fn objects_with_another_owner_are_not_taken_over() {
     running.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_the_api_server_never_answers_delays_a_cluster_for_seconds_only() {
     let api = FakeApi::new();
     put_secret(&api);

@@ -19,7 +19,7 @@ async fn started() -> (FakeApi, FakeGroup, Running) {
     (api, brokers, running)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_deleted_token_returns_even_if_the_spec_is_refused() {
     let (api, brokers, running) = started().await;
     let mut object = api.get(CLUSTER).expect("there");
@@ -35,7 +35,7 @@ async fn a_deleted_token_returns_even_if_the_spec_is_refused() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_operator_reaches_brokers_with_the_old_token_and_with_the_new_one() {
     let (api, brokers, running) = started().await;
     let mut secret = api.get(SECRET).expect("there");
@@ -50,7 +50,7 @@ async fn the_operator_reaches_brokers_with_the_old_token_and_with_the_new_one() 
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn brokers_that_are_too_old_for_a_certificate_keep_their_token() {
     let (api, _brokers, running) = started().await;
     let (mut object, before) = (api.get(CLUSTER).expect("there"), config(&api));
@@ -62,7 +62,7 @@ async fn brokers_that_are_too_old_for_a_certificate_keep_their_token() {
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_refuses_the_operator_is_reported_and_not_replaced() {
     let (api, brokers, running) = started().await;
     brokers.refuse_calls(0);

@@ -40,7 +40,7 @@ async fn ready(api: &FakeApi, reason: &str) -> String {
     .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn volumes_grow_if_their_class_allows_it_and_otherwise_the_size_can_be_taken_back() {
     let (api, brokers) = replicas_with_pods(2).await;
     put_claim(&api, "10Gi", "10Gi");
@@ -67,7 +67,7 @@ async fn volumes_grow_if_their_class_allows_it_and_otherwise_the_size_can_be_tak
     running.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn claims_go_with_the_cluster_only_while_the_spec_says_so_and_never_with_the_stateful_set() {
     let api = FakeApi::new();
     api.put(CLUSTER, cluster(json!({ "storage": { "whenDeleted": "Delete" } })));

@@ -17,8 +17,8 @@ use crate::test_programs::{self, Program};
 const WORKERS: usize = 3;
 /// How many tests of one program run at the same time. Many of them wait for leases and elections.
 const THREADS: &str = "4";
-/// Its tests elect leaders, which lose their leases if they cannot run for a while. All others have a low priority.
-const REAL_TIME_PACKAGE: &str = "mainstay-broker";
+/// Their tests run real brokers, whose leases expire if they cannot run for a while. All others have a low priority.
+const REAL_TIME_PACKAGES: [&str; 3] = ["mainstay-broker", "mainstay", "mainstay-fuzz"];
 /// A program that runs longer is taken for hung and killed.
 const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -63,7 +63,8 @@ fn run_one(program: &Program, full_length: bool) -> Result<Finished> {
     let started = Instant::now();
     // A file, not a pipe: a process that a test has started may outlive it and keep a pipe open.
     let mut output = tempfile::tempfile()?;
-    let priority = if program.package == REAL_TIME_PACKAGE { Priority::High } else { Priority::Low };
+    let is_real_time = REAL_TIME_PACKAGES.contains(&program.package.as_str());
+    let priority = if is_real_time { Priority::High } else { Priority::Low };
     let mut command = priority.command(&program.path);
     command
         .current_dir(&program.folder)

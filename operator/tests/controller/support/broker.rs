@@ -87,6 +87,7 @@ impl FakeGroup {
     }
 
     async fn start_at(name: &str, replicas: usize, election_quorum: usize, token: &str, port: u16) -> Self {
+        super::limit_clock_steps();
         let node = Node {
             up: true,
             voted_epoch: 0,

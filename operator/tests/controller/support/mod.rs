@@ -1,4 +1,7 @@
 //! Fakes of the API server and of the brokers.
+//!
+//! All tests run on Tokio's paused clock, which advances only while every task waits. A busy machine therefore makes
+//! a test slower, but never makes a timeout or a lease expire.
 
 #![allow(dead_code, unreachable_pub)]
 
@@ -49,4 +52,14 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> impl F
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+/// Makes the paused clock advance in small steps. Otherwise it jumps to the timeout of a call whose bytes are still in
+/// a socket.
+fn limit_clock_steps() {
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
 }
