@@ -26,20 +26,21 @@ impl Replica {
         // The process may have been paused, or the disk slow. Success is reported only if the lease is still held now.
         let view = self.core.view(self.clock.now());
         let lease_held = !self.writes_need_lease() || self.holds_lease(&view);
-        match self.read(self.applied.next(), self.committed, STEP_BYTES) {
-            Ok(batches) => {
-                for batch in batches {
-                    if let Err(reason) = self.apply_batch(&batch, now, lease_held) {
-                        return self.fence(&reason);
-                    }
-                }
-            }
+        let applied = self.read(self.applied.next(), self.committed, STEP_BYTES).and_then(|batches| {
+            batches.iter().try_for_each(|batch| self.apply_batch(batch, now, lease_held))?;
+            Ok(batches.last().map(|batch| batch.id().epoch))
+        });
+        let epoch = match applied {
+            Ok(epoch) => epoch,
             Err(reason) => return self.fence(&reason),
-        }
+        };
         self.metrics.applied(self.applied, self.committed);
         self.publisher.applied.send_replace(self.applied);
-        self.snapshot_when_due(now);
         self.publish_metadata();
+        match epoch.map_or(Ok(()), |epoch| self.verify_log_start(epoch, now)) {
+            Ok(()) => self.snapshot_when_due(now),
+            Err(reason) => self.fence(&reason),
+        }
     }
 
     pub(super) fn publish_metadata(&mut self) {

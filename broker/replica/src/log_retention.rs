@@ -3,11 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::{Event, MemberView};
+use mainstay_consensus::{Event, MemberView, Role};
 use mainstay_messaging::{Command, FeatureLevel, Retention, SegmentInfo, Trim, trim_point};
 use mainstay_planted::{Fault, planted};
-use mainstay_record::LogIndex;
-use mainstay_storage::Space;
+use mainstay_record::{Epoch, LogIndex};
+use mainstay_storage::{LogBase, Space};
+use tracing::warn;
 
 use super::replica::Replica;
 
@@ -23,11 +24,13 @@ pub(super) struct LogRetention {
     stuck_at: Option<LogIndex>,
     /// Another replica can free disk space only after another record.
     pub(super) record_requested: bool,
+    /// The epoch of the last leader whose history was compared with the start of this log.
+    pub(super) verified_in: Option<Epoch>,
 }
 
 impl LogRetention {
     pub(super) fn new(policy: Retention, now: Instant) -> Self {
-        Self { policy, next_run: now, stuck_at: None, record_requested: false }
+        Self { policy, next_run: now, stuck_at: None, record_requested: false, verified_in: None }
     }
 
     /// Whether consumed messages may be deleted before they reach the maximum age.
@@ -118,6 +121,21 @@ impl Replica {
         if through >= self.log.first() {
             self.log.truncate_prefix(through);
         }
+    }
+
+    /// On a follower that has applied a batch of `epoch`: requests a snapshot if the state needs deleted segments. In
+    /// mode Async, a failover can lose the record that allowed the deletion.
+    pub(super) fn verify_log_start(&mut self, epoch: Epoch, now: Instant) -> Result<(), String> {
+        let is_current = epoch == self.view.epoch && self.applied >= self.committed;
+        if !is_current || self.retention.verified_in.replace(epoch) == Some(epoch) {
+            return Ok(());
+        }
+        let may_differ = self.view.role != Role::Leader && self.view.membership.can_lose_commits();
+        if may_differ && self.state.first_needed().is_some_and(|needed| needed < self.log.first()) {
+            warn!(group = %self.identity.group, "the leader retains messages that this log has deleted; resetting it and requesting a snapshot");
+            return self.reset_log_and_state(&LogBase::default(), None, now);
+        }
+        Ok(())
     }
 
     /// Lets log truncation go on when disks are full. A segment is deleted only when two snapshots cover it. If no

@@ -105,6 +105,11 @@ impl MemberClocks {
         self.active(now).next().is_none()
     }
 
+    /// Whether no other member was heard for a whole period.
+    pub(super) fn all_silent(&self, now: Duration) -> bool {
+        self.0.values().all(|member| now.saturating_sub(member.received_at) >= PERIOD)
+    }
+
     fn active(&self, now: Duration) -> impl Iterator<Item = MemberClock> {
         self.0.values().copied().filter(move |member| now.saturating_sub(member.received_at) < ACTIVE)
     }

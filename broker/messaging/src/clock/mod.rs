@@ -29,17 +29,42 @@ pub struct LogClock {
     at: Duration,
     step_filter: StepFilter,
     members: MemberClocks,
+    /// Set while no other member is heard.
+    silence: Option<OwnClock>,
+}
+
+/// What the other members said about the local clock before they fell silent. Their readings age by the monotonic
+/// clock, so they would contradict a correct wall clock after a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OwnClock {
+    /// They agreed with it, and it was not set since.
+    Confirmed,
+    Doubted,
 }
 
 impl LogClock {
     /// The clock of a log whose newest batch has timestamp `newest`.
     pub fn new(newest: Timestamp, wall: Timestamp, now: Duration) -> Self {
-        Self { newest, at: now, step_filter: StepFilter::new(wall, now), members: MemberClocks::default() }
+        Self {
+            newest,
+            at: now,
+            step_filter: StepFilter::new(wall, now),
+            members: MemberClocks::default(),
+            silence: None,
+        }
     }
 
     /// Checks whether the wall clock was set. Must be called at least every second.
     pub fn observe(&mut self, wall: Timestamp, now: Duration) -> Option<ClockStep> {
-        self.step_filter.observe(wall, now)
+        let step = self.step_filter.observe(wall, now);
+        let own = self.reported(wall, now);
+        self.silence = self.members.all_silent(now).then(|| match self.silence {
+            _ if step.is_some() => OwnClock::Doubted,
+            Some(known) => known,
+            None if self.members.agreed(own, now) == own => OwnClock::Confirmed,
+            None => OwnClock::Doubted,
+        });
+        step
     }
 
     /// The clock reading to send to other members.
@@ -50,6 +75,7 @@ impl LogClock {
     /// Processes a clock reading in a message from another member.
     pub fn observe_member(&mut self, from: NodeId, shown: Timestamp, now: Duration) {
         self.members.observe(from, shown, now);
+        self.silence = None;
     }
 
     /// Removes the clocks of nodes that are no longer members.
@@ -95,7 +121,8 @@ impl LogClock {
         if self.members.none_active(now) {
             return self.step_filter.now(wall, now);
         }
-        self.members.agreed(self.reported(wall, now), now)
+        let own = self.reported(wall, now);
+        if self.silence == Some(OwnClock::Confirmed) { own } else { self.members.agreed(own, now) }
     }
 
     fn lower_bound(&self, now: Duration) -> Timestamp {

@@ -274,6 +274,8 @@ impl Replica {
         };
         let loaded = self.load_state(base.index).map_err(|error| error.to_string())?;
         self.take_state(loaded);
+        // The snapshot may need deleted segments until the leader's later batches are applied.
+        self.retention.verified_in = Some(transfer.offer.epoch);
         self.persisted = base.index;
         self.tail = Tail { end: transfer.end };
         self.log_clock.observe_timestamp(transfer.offer.snapshot_base.timestamp, self.clock.now().0);
