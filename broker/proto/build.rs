@@ -3,11 +3,12 @@
 use std::error::Error;
 use std::path::Path;
 
-const PROTOS: [&str; 4] = [
+const PROTOS: [&str; 5] = [
     "apache/rocketmq/v2/definition.proto",
     "apache/rocketmq/v2/service.proto",
     "mainstay/replication/v1/replication.proto",
     "mainstay/control/v1/admin.proto",
+    "mainstay/control/v1/classic.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -28,6 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".mainstay.control.v1.PeekedMessage.body")
         .skip_debug([".mainstay.control.v1.UserSecret"])
         .bytes(".mainstay.control.v1.ProducerQuestion.message")
+        .bytes("frame")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -9,7 +9,10 @@ use crate::images;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Options of `mainstay-bench send`, after `--`
+    /// The command of `mainstay-bench`
+    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart"])]
+    what: String,
+    /// Its options, after `--`
     #[arg(last = true)]
     options: Vec<String>,
 }
@@ -19,7 +22,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let directory = mainstay_clusters::work_folder();
     std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let status = Command::new(programs.path("mainstay-bench")?)
-        .args(["send", "--broker"])
+        .args([&arguments.what, "--broker"])
         .arg(programs.path("mainstay-broker")?)
         .arg("--directory")
         .arg(directory)

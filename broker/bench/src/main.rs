@@ -5,6 +5,7 @@
 //! medians of all rounds are printed.
 
 mod ceiling;
+mod classic;
 mod client;
 mod config;
 mod consume;
@@ -48,6 +49,8 @@ struct Cli {
 enum Command {
     /// Measure messages per second over gRPC with flush Sync and Async, and the limits of the machine.
     Send(Send),
+    /// Measure sends over the classic protocol beside gRPC, with flush Sync, 64 in flight and 1 KiB.
+    Classic(Classic),
     /// Measure messages per second of each kind, and the memory that the broker needs for them.
     Kinds(Kinds),
     /// Measure how long a killed broker with a large log takes to serve again.
@@ -128,11 +131,36 @@ struct Restart {
     rounds: usize,
 }
 
+#[derive(Debug, Args)]
+struct Classic {
+    /// The broker program. By default, `mainstay-broker` in the folder of this program.
+    #[arg(long)]
+    broker: Option<PathBuf>,
+    /// Folder for the data of the broker. Must be on a real disk.
+    #[arg(long, default_value = ".")]
+    directory: PathBuf,
+    /// Duration of one measurement in seconds.
+    #[arg(long, default_value_t = 3)]
+    seconds: u64,
+    #[arg(long, default_value_t = 5)]
+    rounds: usize,
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     match Cli::parse().command {
         Command::CeilingServer => ceiling::serve().await,
         Command::Send(send) => run_send(send).await,
+        Command::Classic(Classic { broker, directory, seconds, rounds }) => {
+            let workload = Workload {
+                in_flight: 64,
+                connections: 1,
+                size: 1024,
+                batch: 1,
+                duration: Duration::from_secs(seconds),
+            };
+            classic::measure(&broker_program(broker)?, &directory, &workload, rounds).await
+        }
         Command::Kinds(kinds) => {
             let workload = Workload {
                 in_flight: kinds.in_flight,

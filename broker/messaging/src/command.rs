@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
+use crate::classic::{ClassicFields, GroupChange};
 use crate::consumers::filter_results::FilterResults;
 use crate::consumers::group::{DeliveryOrder, StartPosition};
 use crate::consumers::retry::RetryPolicy;
@@ -59,6 +60,7 @@ pub enum Command {
     AutoCreateGroup(CreateGroup),
     /// Returns a message that was not sent to its consumer, so the delivery does not count as an attempt.
     GiveBack(ChangeInvisible),
+    Classic(GroupName, GroupChange),
 }
 
 /// Creates a topic. Succeeds without effect if an equal one exists.
@@ -150,11 +152,14 @@ impl MessageKind {
     }
 }
 
-/// The encoding of the body. The broker stores and delivers bodies unchanged.
+/// The encoding of the body. The broker stores bodies unchanged. Only classic producers use the last three.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Encoding {
     Identity,
     Gzip,
+    Zlib,
+    Lz4,
+    Zstd,
 }
 
 /// Publishes a message.
@@ -174,6 +179,8 @@ pub struct Publish {
     pub born_at: Timestamp,
     pub born_host: String,
     pub encoding: Encoding,
+    /// Set by classic clients. Their messages are never duplicates, because an object that is sent twice keeps its id.
+    pub classic: Option<ClassicFields>,
     /// A decoded body shares the memory of its batch.
     pub body: Bytes,
 }

@@ -13,13 +13,22 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The rules of the first release.
     pub const FIRST: Self = Self(0);
+    /// Adds copying messages forward, giving them back, and consumer groups that are created by use.
+    pub const COPIES: Self = Self(1);
+    /// Adds the commands of classic clients.
+    pub const CLASSIC: Self = Self(2);
     /// All rules that this version supports.
-    pub const LATEST: Self = Self(1);
+    pub const LATEST: Self = Self::CLASSIC;
 
     /// A failed FIFO message is delivered again together with the later messages of its message group, including
     /// acknowledged ones.
     pub(crate) const fn redelivers_acknowledged(self) -> bool {
         self.0 >= 1
+    }
+
+    /// Giving a message back takes back an attempt only if its delivery was counted as one.
+    pub(crate) const fn tracks_uncounted_deliveries(self) -> bool {
+        self.0 >= 2
     }
 
     /// A topic accepts messages with new tags although its tag table is full. Such tags are only stored with the
@@ -30,12 +39,22 @@ impl FeatureLevel {
 }
 
 impl Command {
+    /// Whether only replicas at [`FeatureLevel::CLASSIC`] can apply this command.
+    pub fn is_classic(&self) -> bool {
+        match self {
+            Self::Classic(..) => true,
+            Self::Publish(publish) => publish.classic.is_some(),
+            Self::CreateTopic(create) => create.name.retry_group().is_some() || create.name.is_trace(),
+            _ => false,
+        }
+    }
+
     /// Replaces a command that replicas at this level do not support by the most similar one that they do.
     #[must_use]
     pub fn known_at(self, level: FeatureLevel) -> Self {
         match self {
-            Self::AutoCreateGroup(create) if level < FeatureLevel::LATEST => Self::CreateGroup(create),
-            Self::GiveBack(change) if level < FeatureLevel::LATEST => Self::ChangeInvisible(change),
+            Self::AutoCreateGroup(create) if level < FeatureLevel::COPIES => Self::CreateGroup(create),
+            Self::GiveBack(change) if level < FeatureLevel::COPIES => Self::ChangeInvisible(change),
             command => command,
         }
     }

@@ -6,6 +6,7 @@
 //!
 //! The log keeps the message bodies. The state only refers to their records.
 
+pub mod classic;
 mod clock;
 mod codec;
 mod command;
@@ -61,7 +62,9 @@ pub use trace::status::{DeliveryStatus, MessageStatus, PendingReason, QueueEntry
 pub use trace::{
     DuplicateDetector, EventKind, MessageEvent, MessageTrace, PublishResult, RefusalReason, RequestKind,
 };
-pub use types::names::{GroupName, MAX_GROUP_LEN, MAX_TOPIC_LEN, NameError, NameProblem, TopicName};
+pub use types::names::{
+    GroupName, MAX_GROUP_LEN, MAX_TOPIC_LEN, NameError, NameProblem, TRACE_TOPIC, TopicName,
+};
 pub use types::pending_id::{PendingIdError, RecallHandle, TransactionId};
 pub use types::receipt_handle::{HandleError, ReceiptHandle};
 pub use types::{QueueId, QueueOffset, Revision};

@@ -2,6 +2,7 @@
 
 use mainstay_record::{RecordId, Timestamp};
 
+use crate::classic::TopicQueue;
 use crate::command::{Command, Decision};
 use crate::consumers::group::ConsumerGroup;
 use crate::topics::{Topic, TopicKind};
@@ -36,6 +37,17 @@ pub enum Outcome {
         /// The message was published before. `target` is where it was stored then, and this record has no effect.
         duplicate: bool,
     },
+    /// A classic client names its message by `record`.
+    ClassicPublished {
+        target: PublishTarget,
+        record: RecordId,
+    },
+    /// `rebalance` says whether the members have to divide the queues anew.
+    ClassicGroupChanged {
+        rebalance: bool,
+    },
+    /// The requested queues that the client holds.
+    Locked(Vec<TopicQueue>),
     Received {
         deliveries: Vec<Delivery>,
         /// Messages that had used all of their attempts and moved to the dead-letter queue.
@@ -87,7 +99,8 @@ impl Outcome {
     /// The offset of a message that was published to its queue.
     pub const fn offset(&self) -> Option<QueueOffset> {
         match self {
-            Self::Published { target: PublishTarget::Queue { offset, .. }, .. } => Some(*offset),
+            Self::Published { target: PublishTarget::Queue { offset, .. }, .. }
+            | Self::ClassicPublished { target: PublishTarget::Queue { offset, .. }, .. } => Some(*offset),
             _ => None,
         }
     }
@@ -204,6 +217,10 @@ pub enum Refusal {
     DerivedTopic(TopicName),
     #[error("topic '{topic}' has too many different tags")]
     TooManyTags { topic: TopicName },
+    #[error("consumer group '{0}' has too many members or subscriptions")]
+    TooManyMembers(GroupName),
+    #[error("consumer group '{0}' is in use by classic consumers: stop them first, or use another group")]
+    ClassicConsumers(GroupName),
     #[error("metadata can only be changed in the metadata group")]
     NotMetadataGroup,
     #[error("the metadata group does not take metadata from other groups")]
@@ -246,7 +263,8 @@ impl Outcome {
     pub fn wakes<'a>(&'a self, command: &'a Command) -> impl Iterator<Item = Wake<'a>> {
         let wakes = match (self, command) {
             (
-                Self::Published { target: PublishTarget::Queue { .. }, duplicate: false },
+                Self::Published { target: PublishTarget::Queue { .. }, duplicate: false }
+                | Self::ClassicPublished { target: PublishTarget::Queue { .. }, .. },
                 Command::Publish(publish),
             ) => [Some(Wake::Topic(&publish.topic)), None],
             (Self::TransactionEnded(Ok(Ended::Committed { .. })), Command::EndTransaction(end)) => {

@@ -3,9 +3,13 @@
 //! The state depends only on the log: times are record timestamps, and ids follow from the order of records. Maps may
 //! be iterated only where their order has no effect.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use mainstay_record::{GroupId, RecordId, Timestamp};
 
+use crate::classic::ClassicGroup;
 use crate::codec::{self, DecodeError};
 use crate::command::Command;
 use crate::consumers::commands::Attempt;
@@ -48,6 +52,8 @@ pub struct State {
     pub(crate) topics: foldhash::HashMap<TopicName, TopicState>,
     pub(crate) topic_names: foldhash::HashMap<Revision, TopicName>,
     pub(crate) groups: foldhash::HashMap<GroupName, GroupState>,
+    /// Shared with frozen states, and copied before the next change.
+    pub(crate) classic: BTreeMap<GroupName, Arc<ClassicGroup>>,
     pub(crate) delayed: DelayedMessages,
     pub(crate) halves: HalfMessages,
     /// Transactions that ended recently, so that repeated decisions get the same answer.
@@ -71,6 +77,7 @@ impl State {
             topics: foldhash::HashMap::default(),
             topic_names: foldhash::HashMap::default(),
             groups: foldhash::HashMap::default(),
+            classic: BTreeMap::new(),
             delayed: DelayedMessages::default(),
             halves: HalfMessages::default(),
             ended_transactions: Window::new(ENDED_LIMITS),
@@ -101,6 +108,7 @@ impl State {
             Command::SetOffset(set) => self.set_offset(set),
             Command::EndTransaction(end) => self.end_transaction(record, now, end),
             Command::NoteChecks(note) => self.note_checks(now, note),
+            Command::Classic(group, change) => self.change_classic_group(now, group, change),
             Command::Recall(recall) => self.recall(recall),
             Command::ReleaseDue(release) => Ok(self.release_due(record, now, release)),
             Command::SyncMetadata(sync) => self.sync_metadata(&sync.metadata),

@@ -65,7 +65,7 @@ impl Replica {
         if header.kind == BatchKind::Data {
             match self.proposals.take(header.id) {
                 Some(waiters) => self.apply_with_waiters(batch, waiters, now, lease_held)?,
-                None if self.caught_up && !self.polls.is_idle() => {
+                None if self.caught_up && !(self.polls.is_idle() && self.held_pulls.is_empty()) => {
                     self.apply_with_waiters(batch, Vec::new(), now, lease_held)?;
                 }
                 None => self.apply_without_waiters(batch)?,
@@ -143,6 +143,7 @@ impl Replica {
                 _ => {}
             }
             for wake in outcome.wakes(command) {
+                self.held_pulls.note(&wake);
                 self.polls.wake(wake);
             }
             outcome
@@ -217,14 +218,14 @@ impl Replica {
         self.proposals.add_internal(handles.into_iter().map(change).collect(), now);
     }
 
-    pub(super) fn unknown_name(&self, receive: &Receive) -> Option<Refusal> {
+    pub(super) fn receive_refusal(&self, receive: &Receive) -> Option<Refusal> {
         if self.state.topic(receive.topic.as_str()).is_none() {
             return Some(Refusal::UnknownTopic(receive.topic.to_string()));
         }
         if self.state.group(receive.group.as_str()).is_none() {
             return Some(Refusal::UnknownGroup(receive.group.to_string()));
         }
-        None
+        self.state.refusal_for_style(&receive.group, &receive.topic)
     }
 }
 

@@ -16,6 +16,8 @@ impl Replica {
         match input {
             Input::Propose(proposal) => self.add_proposal(proposal),
             Input::Receive(poll) => self.add_poll(poll, now),
+            Input::HoldPull(pull) if self.caught_up => self.held_pulls.add(pull, &self.state),
+            Input::HoldPull(_) => {}
             Input::FilterEvaluated(evaluated) => self.filter_evaluated(evaluated, now),
             Input::GiveBack(undelivered) => self.give_back(undelivered, now),
             Input::Query(query) => query(&self.state, self.stamp()),
@@ -56,19 +58,23 @@ impl Replica {
     }
 
     fn add_proposal(&mut self, proposal: Proposal) {
-        match self.refusal().or_else(|| self.refusal_for_space(&proposal)) {
+        match self
+            .refusal()
+            .or_else(|| self.refusal_for_space(&proposal))
+            .or_else(|| self.refusal_for_features(&proposal.commands))
+        {
             Some(error) => drop(proposal.reply.send(Err(error))),
             None => self.proposals.add(proposal),
         }
     }
 
     fn add_poll(&mut self, poll: Poll, now: Instant) {
-        let unknown = || self.caught_up.then(|| self.unknown_name(&poll.receive)).flatten();
+        let refused = || self.caught_up.then(|| self.receive_refusal(&poll.receive)).flatten();
         if let Some(error) = self.refusal() {
             let _ = poll.reply.send(Err(error.into()));
         } else if !self.holds_lease(&self.view) {
             let _ = poll.reply.send(Err(ProposeError::NotServing.into()));
-        } else if let Some(refusal) = unknown() {
+        } else if let Some(refusal) = refused() {
             let _ = poll.reply.send(Err(refusal.into()));
         } else if self.has_no_space_for(&poll.receive) {
             let _ = poll.reply.send(Err(ProposeError::NoSpace.into()));

@@ -47,6 +47,8 @@ pub enum ProposeError {
     /// Nothing was stored: the command exceeds [`super::MAX_BATCH_RECORD_BYTES`].
     #[error("the command is larger than a batch may be")]
     TooLarge,
+    #[error("classic clients are served once all replicas of the group are upgraded; nothing was stored")]
+    OlderReplicas,
     /// Nothing was stored.
     #[error("this broker is shutting down")]
     ShuttingDown,

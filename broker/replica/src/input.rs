@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::copy_forward::Copies;
 use super::error::{ProposeError, ReceiveError};
+use super::held_pulls::HeldPull;
 use super::host::Vitals;
 use super::polls::{FilterEvaluated, PropertyFilter};
 use super::snapshot_transfer::{TransferEnded, TransferStep};
@@ -43,6 +44,7 @@ impl Inputs {
 pub enum Input {
     Propose(Proposal),
     Receive(Poll),
+    HoldPull(HeldPull),
     /// The property filter of a long poll was evaluated.
     FilterEvaluated(FilterEvaluated),
     /// Deliveries that did not reach a consumer.

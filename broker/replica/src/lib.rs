@@ -14,6 +14,7 @@ mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod group_clock;
+mod held_pulls;
 mod host;
 mod input;
 mod leadership_transfer;
@@ -34,6 +35,7 @@ mod versions;
 mod view;
 
 pub use error::{LoadError, ProposeError, ReceiveError};
+pub use held_pulls::HeldPull;
 pub use host::{Clock, Host, Job, Jobs, JoinStatus, KnownPeer, Metrics, Peers, SnapshotTransfer, Vitals};
 pub use input::{Ended, Input, Inputs, OrderError, Poll, Proposal, Seen, StateQuery, Undelivered};
 pub use metadata_sync::{MetadataSync, SyncEvent, SyncStep};

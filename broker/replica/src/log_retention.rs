@@ -66,7 +66,7 @@ impl Replica {
         let segments: Vec<_> = self.log.segments().iter().map(segment).collect();
         let by_age = Retention { max_bytes: None, ..*policy };
         let by_size = Retention { max_age_ms: None, ..*policy };
-        let knows_copies = self.state.features() >= FeatureLevel::LATEST;
+        let knows_copies = self.state.features() >= FeatureLevel::COPIES;
         // At older feature levels, messages cannot be copied forward, so an unconsumed message keeps all later ones.
         let ignores_consumers = knows_copies || planted(Fault::TrimUnconsumed);
         let unconsumed = if ignores_consumers { None } else { self.state.unconsumed_from() };

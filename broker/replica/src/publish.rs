@@ -86,6 +86,7 @@ impl Replica {
 
     /// Ends all long polls with `error`.
     pub(super) fn answer_polls(&mut self, error: &ProposeError) {
+        self.held_pulls = Default::default();
         for poll in self.polls.drain().into_iter().chain(self.filter_evaluations.drain()) {
             let _ = poll.reply.send(Err(error.clone().into()));
         }

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::copy_forward::CopySchedule;
 use super::error::{ProposeError, ReceiveError};
+use super::held_pulls::HeldPulls;
 use super::host::{Clock, Jobs, JoinStatus, Metrics, Peers};
 use super::input::{Input, Inputs, OrderError};
 use super::leadership_transfer::{HungDisk, SteppingDown};
@@ -103,6 +104,7 @@ pub struct Replica {
     /// When the last release of due messages was proposed, if it is not applied yet.
     pub(super) releasing_since: Option<Instant>,
     pub(super) polls: Polls,
+    pub(super) held_pulls: HeldPulls,
     pub(super) filter_evaluations: FilterEvaluations,
     pub(super) peers: Box<dyn Peers>,
     pub(super) jobs: Box<dyn Jobs>,
@@ -154,6 +156,7 @@ impl Replica {
             }
         }
         self.apply(now);
+        self.held_pulls.wake(&self.state);
         self.update_caught_up();
         self.run_retention(now);
         self.step_down_if_disk_hangs(now);

@@ -58,6 +58,7 @@ mod tests {
             message_id: "m".to_owned(),
             keys: Vec::new(),
             properties: Vec::new(),
+            classic: None,
             trace_context: None,
             born_at: Timestamp(0),
             born_host: String::new(),

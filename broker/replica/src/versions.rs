@@ -10,6 +10,7 @@ use mainstay_messaging::{Command, FeatureLevel, RaiseFeatures, RaiseVersion};
 use mainstay_record::GroupId;
 use mainstay_storage::Flush;
 
+use super::error::ProposeError;
 use super::replica::Replica;
 
 impl Replica {
@@ -25,6 +26,13 @@ impl Replica {
             let epoch = u32::try_from(self.view.epoch.number).unwrap_or(u32::MAX);
             self.proposals.add_internal_first(Command::RaiseVersion(RaiseVersion { epoch }), now);
         }
+    }
+
+    /// Refuses commands that an older replica could not apply.
+    pub(super) fn refusal_for_features(&self, commands: &[Command]) -> Option<ProposeError> {
+        let is_too_new =
+            self.state.features() < FeatureLevel::CLASSIC && commands.iter().any(Command::is_classic);
+        is_too_new.then_some(ProposeError::OlderReplicas)
     }
 
     /// On a leader: raises the feature level once every replica supports it. An older replica could not apply the log

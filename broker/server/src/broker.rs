@@ -26,6 +26,7 @@ use crate::metrics::{BrokerMetrics, GroupMetrics};
 use crate::peers::replication::{Connector, Identity, ReplicationService};
 use crate::peers::{Cluster, Credentials};
 use crate::rocketmq::ClientApi;
+use crate::rocketmq::classic::ClassicApi;
 
 /// How long a stopping leader waits until another replica leads.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,6 +59,7 @@ pub struct Ports {
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
     pub client: SocketAddr,
+    pub classic: Option<SocketAddr>,
     pub internal: SocketAddr,
     pub http: SocketAddr,
 }
@@ -76,7 +78,10 @@ impl Ports {
             }
             None => TlsSource::SelfSigned { names: vec![host_of(&config.own_group().address).to_owned()] },
         };
-        let client = ClientPort::bind(config.listen.client, &tls).await?;
+        let mut client = ClientPort::bind(config.listen.client, &tls).await?;
+        if let Some(address) = config.listen.classic {
+            client.classic = Some(bind("listen.classic", address).await?);
+        }
         let http = bind("listen.http", config.listen.http).await?;
         Ok(Self { client, internal, http })
     }
@@ -86,6 +91,7 @@ impl Ports {
     pub fn addresses(&self) -> io::Result<Addresses> {
         Ok(Addresses {
             client: self.client.local_addr()?,
+            classic: self.client.classic.as_ref().map(TcpListener::local_addr).transpose()?,
             internal: self.internal.local_addr()?,
             http: self.http.local_addr()?,
         })
@@ -164,7 +170,9 @@ impl Broker {
         let api = ClientApi::start(Arc::clone(&config), group.clone(), cluster.clone(), budget.clone(), stop);
         let fs = Arc::clone(&replica.fs);
         let admin = AdminService::new(Arc::clone(&config), group.clone(), cluster.clone(), api.clone(), fs);
-        let internal = internal_routes(&config, &replica, admin.clone(), &api, stop_rest.clone());
+        let classic = ClassicApi::start(api.clone(), admin.clone());
+        let internal = internal_routes(&config, &replica, admin.clone(), &api, stop_rest.clone())
+            .add_service(classic.for_brokers());
         let own = identity(&config, &replica);
         let connector = Connector {
             own,
@@ -196,7 +204,8 @@ impl Broker {
             tasks.push(tokio::spawn(certificate.reload_on_change(stop_rest.clone())));
         }
         let routes = Routes::new(api.for_clients());
-        let serving = ports.client.serve(routes, budget, stop_clients.clone());
+        let classic = move |connection| classic.clone().serve(connection);
+        let serving = ports.client.serve(routes, classic, budget, stop_clients.clone());
         let clients = tokio::spawn(log_failure("client port", serving));
         Self { group, stopping, stop_clients, stop_rest, clients, tasks, fatal: replica.read_handle.fatal }
     }

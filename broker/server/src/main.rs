@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
-use mainstay_broker::config::{Administrator, Auth, Config, Listen, MEMBER_VARIABLE};
+use mainstay_broker::config::{
+    Administrator, Auth, CLASSIC_ADDRESS_VARIABLE, Config, Listen, MEMBER_VARIABLE, default_classic_listen,
+};
 use mainstay_broker::{Broker, BrokerError, Ports};
 use mainstay_messaging::{UserName, UserSecret};
 use mainstay_record::GroupId;
@@ -62,6 +64,19 @@ struct ConfigFile {
     /// This broker's name, if the file does not set it.
     #[arg(long, env = MEMBER_VARIABLE)]
     member: Option<String>,
+    /// The address for classic clients of groups without `classic_address`. `{group}` stands for the group's id.
+    #[arg(long, value_name = "HOST:PORT", env = CLASSIC_ADDRESS_VARIABLE)]
+    classic_address: Option<String>,
+}
+
+impl ConfigFile {
+    fn load(&self) -> anyhow::Result<Config> {
+        let mut config = Config::load(&self.config, self.member.clone())?;
+        if let Some(pattern) = &self.classic_address {
+            config.classic_addresses.set_pattern(pattern.clone())?;
+        }
+        Ok(config)
+    }
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +87,9 @@ struct Dev {
     /// Address for clients. By default, administration uses the next port, and probes and metrics the previous one.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081")]
     listen: SocketAddr,
+    /// Address for classic clients. By default port 9876, or a free one if `--listen` has another port than 8081.
+    #[arg(long, value_name = "ADDRESS")]
+    classic: Option<SocketAddr>,
     /// Address for administration. It needs no password, so it should not be reachable from other machines.
     #[arg(long, value_name = "ADDRESS")]
     internal: Option<SocketAddr>,
@@ -113,7 +131,7 @@ fn write_termination_log(file: &Path, reason: &str) {
 fn command(command: Command, filter: &str, format: LogFormat) -> anyhow::Result<()> {
     match command {
         Command::CheckConfig(file) => {
-            let config = Config::load(&file.config, file.member)?;
+            let config = file.load()?;
             print_line(&format!(
                 "{}: member {} of group {} in cluster {}, replication {:?} with {} replicas, {} broker groups",
                 file.config.display(),
@@ -127,7 +145,7 @@ fn command(command: Command, filter: &str, format: LogFormat) -> anyhow::Result<
             Ok(())
         }
         Command::Run(file) => {
-            let config = Config::load(&file.config, file.member)?;
+            let config = file.load()?;
             run_logged(filter, format, run(config))
         }
         Command::Dev(dev) => run_logged(filter, format, run_dev(dev)),
@@ -169,6 +187,7 @@ async fn run_dev(dev: Dev) -> anyhow::Result<()> {
     let port = dev.listen.port();
     let listen = Listen {
         client: dev.listen,
+        classic: dev.classic.or(default_classic_listen(dev.listen)).or(Some(on_port(None))),
         internal: dev.internal.unwrap_or_else(|| on_port(port.checked_add(1).filter(|_| port != 0))),
         http: dev.http.unwrap_or_else(|| on_port(port.checked_sub(1))),
     };
@@ -190,9 +209,10 @@ async fn run_dev(dev: Dev) -> anyhow::Result<()> {
         error = broker.failed() => return Err(error.into()),
     }
     print_line(&format!(
-        "Mainstay is ready: clients connect to {}; data in {}, messages kept for {DEV_HOURS} hours, administration on {}, \
-         metrics on {}",
+        "Mainstay is ready: clients connect to {}; classic clients to {}; data in {}, messages kept for {DEV_HOURS} hours, \
+         administration on {}, metrics on {}",
         addresses.client,
+        addresses.classic.context("the classic port is not bound")?,
         dev.data.display(),
         addresses.internal,
         addresses.http

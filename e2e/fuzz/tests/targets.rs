@@ -31,6 +31,7 @@ targets! {
     record_batch, log_folder, snapshot_files, state_file, log_base, hard_state, log_integrity, membership,
     replica_message, snapshot_transfer, consensus_core, command, commands, messaging_snapshot, handles, names, grants,
     authorization, tag_filter, sql_filter, configuration, histories, client_api, telemetry, internal_port,
+    classic_frame, classic_body, classic_api,
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use mainstay_consensus::Moment;
-use mainstay_messaging::{Command, Delivery, Outcome, Publish};
+use mainstay_messaging::classic::TopicQueue;
+use mainstay_messaging::{Command, Delivery, GroupName, Outcome, Publish, QueueOffset};
 use mainstay_record::NodeId;
 
 /// A unique id of a request.
@@ -15,9 +16,24 @@ pub(crate) struct RequestId(pub(crate) u64);
 pub(crate) struct Request {
     pub(crate) id: RequestId,
     pub(crate) client: usize,
-    pub(crate) command: Command,
+    pub(crate) call: Call,
     /// How long a receive waits for messages, in microseconds.
     pub(crate) wait: u64,
+}
+
+#[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "nearly every call is a command")]
+pub(crate) enum Call {
+    Command(Command),
+    /// Reads the members of a classic consumer group, and the messages after its offset.
+    Pull(GroupName, TopicQueue),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct PullResult {
+    pub(crate) members: Vec<String>,
+    pub(crate) messages: Vec<Publish>,
+    pub(crate) next: QueueOffset,
 }
 
 /// A delivery with the content of the message.
@@ -32,6 +48,8 @@ pub(crate) struct ReceivedMessage {
 pub(crate) enum Reply {
     /// The command was committed and applied, with this outcome.
     Done(Outcome),
+    /// `None` if the consumer group or the queue does not exist.
+    Pulled(Option<PullResult>),
     /// The received messages. `unreadable` more could not be read from the log.
     Messages { messages: Vec<ReceivedMessage>, unreadable: usize },
     /// The broker does not serve the group now. Nothing was stored.

@@ -50,7 +50,7 @@ impl Cluster {
     async fn start_broker(&mut self, number: usize, internal: TcpListener) -> Broker {
         let folder = tempfile::tempdir().unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let listen = Listen { client: any, internal: any, http: any };
+        let listen = Listen { client: any, classic: None, internal: any, http: any };
         let mut config = Config::single(folder.path().join("data"), listen);
         config.cluster = "trio".to_owned();
         config.member = format!("trio-{number}");

@@ -5,10 +5,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
 use super::metadata::{topic_kind, topic_kind_code};
+use crate::classic::ClassicFields;
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
 use crate::command::{CopyForward, Encoding, MessageKind, MessageLocation, Publish};
 use crate::topics::TopicKind;
 use crate::types::{QueueId, QueueOffset, Revision};
+
+/// Set in the byte for the kind of a message if [`ClassicFields`] follow.
+const CLASSIC_BIT: u8 = 0x80;
 
 /// The fields of a message that the state needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +22,7 @@ pub(crate) struct PublishHeader<'a> {
     pub(crate) kind: MessageKindRef<'a>,
     pub(crate) tag: Option<&'a str>,
     pub(crate) message_id: &'a str,
+    pub(crate) classic: Option<ClassicFields>,
 }
 
 /// A [`MessageKind`] that borrows from the record.
@@ -59,6 +64,7 @@ impl<'a> From<&'a Publish> for PublishHeader<'a> {
             },
             tag: publish.tag.as_deref(),
             message_id: &publish.message_id,
+            classic: publish.classic,
         }
     }
 }
@@ -106,17 +112,26 @@ impl<'a> MessageRecord<'a> {
 }
 
 fn header<'a>(input: &mut Reader<'a>) -> Result<PublishHeader<'a>, DecodeError> {
+    let (topic, queue) = (input.text("topic")?, QueueId(input.number32("queue")?));
+    let code = input.byte("message kind")?;
+    let classic = (code & CLASSIC_BIT != 0).then(|| {
+        Ok(ClassicFields {
+            flag: input.number32("flag")?.cast_signed(),
+            reconsume_times: input.number32("reconsume times")?,
+        })
+    });
     Ok(PublishHeader {
-        topic: input.text("topic")?,
-        queue: QueueId(input.number32("queue")?),
-        kind: kind(input)?,
+        topic,
+        queue,
+        classic: classic.transpose()?,
+        kind: kind(code & !CLASSIC_BIT, input)?,
         tag: input.optional("tag", Reader::text)?,
         message_id: input.text("message id")?,
     })
 }
 
-fn kind<'a>(input: &mut Reader<'a>) -> Result<MessageKindRef<'a>, DecodeError> {
-    match topic_kind(input.byte("message kind")?)? {
+fn kind<'a>(code: u8, input: &mut Reader<'a>) -> Result<MessageKindRef<'a>, DecodeError> {
+    match topic_kind(code)? {
         TopicKind::Normal => Ok(MessageKindRef::Normal),
         TopicKind::Fifo => Ok(MessageKindRef::Fifo { message_group: input.text("message group")? }),
         TopicKind::Delay => Ok(MessageKindRef::Delay { deliver_at: Timestamp(input.number("deliver at")?) }),
@@ -194,7 +209,11 @@ fn copy_origin(input: &mut Reader<'_>) -> Result<Origin, DecodeError> {
 pub(super) fn encode(publish: &Publish, out: &mut BytesMut) {
     out.put_text(publish.topic.as_str());
     out.put_number(publish.queue.0.into());
-    out.put_u8(topic_kind_code(publish.kind.topic_kind()));
+    out.put_u8(topic_kind_code(publish.kind.topic_kind()) | publish.classic.map_or(0, |_| CLASSIC_BIT));
+    if let Some(classic) = publish.classic {
+        out.put_number(classic.flag.cast_unsigned().into());
+        out.put_number(classic.reconsume_times.into());
+    }
     match &publish.kind {
         MessageKind::Normal => {}
         MessageKind::Fifo { message_group } => out.put_text(message_group),
@@ -222,6 +241,9 @@ pub(super) fn encode(publish: &Publish, out: &mut BytesMut) {
     out.put_u8(match publish.encoding {
         Encoding::Identity => 1,
         Encoding::Gzip => 2,
+        Encoding::Zlib => 3,
+        Encoding::Lz4 => 4,
+        Encoding::Zstd => 5,
     });
     out.put_number(publish.body.len() as u64);
     out.put_slice(&publish.body);
@@ -233,6 +255,7 @@ pub(super) fn decode(input: &mut Reader<'_>) -> Result<Publish, DecodeError> {
         topic: header.topic.parse().map_err(|_| DecodeError::Invalid("topic"))?,
         queue: header.queue,
         kind: header.kind.into(),
+        classic: header.classic,
         tag: header.tag.map(str::to_owned),
         message_id: header.message_id.to_owned(),
         keys: input.list("keys", |input| input.string("key"))?,
@@ -245,6 +268,9 @@ pub(super) fn decode(input: &mut Reader<'_>) -> Result<Publish, DecodeError> {
         encoding: match input.byte("body encoding")? {
             1 => Encoding::Identity,
             2 => Encoding::Gzip,
+            3 => Encoding::Zlib,
+            4 => Encoding::Lz4,
+            5 => Encoding::Zstd,
             _ => return Err(DecodeError::Invalid("body encoding")),
         },
         body: input.shared("body")?,

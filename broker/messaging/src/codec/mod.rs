@@ -14,6 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use mainstay_record::LogIndex;
 
 use self::fields::{Reader, WriteFields};
+use crate::classic;
 use crate::command::{
     Command, DeleteGroup, DeleteTopic, Filter, RaiseFeatures, RaiseVersion, Receive, ReleaseDue,
     SyncMetadata, Trim,
@@ -56,6 +57,7 @@ const TRIM_CONSUMED: u8 = 25;
 const COPY: u8 = 26;
 const AUTO_CREATE_GROUP: u8 = 27;
 const GIVE_BACK: u8 = 28;
+const CLASSIC: u8 = 29;
 
 /// Maximum length of a short field with its overhead, in bytes.
 const FIXED: usize = 64;
@@ -91,6 +93,7 @@ impl Command {
             Self::CopyForward(_) => COPY,
             Self::AutoCreateGroup(_) => AUTO_CREATE_GROUP,
             Self::GiveBack(_) => GIVE_BACK,
+            Self::Classic(..) => CLASSIC,
         }
     }
 
@@ -125,6 +128,10 @@ impl Command {
             Self::RaiseFeatures(raise) => out.put_number(raise.to.0.into()),
             Self::Trim(trim) | Self::TrimConsumed(trim) => out.put_number(trim.through.0),
             Self::CopyForward(copy) => message::encode_copy(copy, out),
+            Self::Classic(group, change) => {
+                out.put_text(group.as_str());
+                classic::codec::put_change(change, out);
+            }
         }
     }
 
@@ -173,6 +180,7 @@ impl Command {
             COPY => Self::CopyForward(Box::new(message::decode_copy(&mut input)?)),
             AUTO_CREATE_GROUP => Self::AutoCreateGroup(metadata::decode_create_group(&mut input)?),
             GIVE_BACK => Self::GiveBack(consumers::decode_change(&mut input)?),
+            CLASSIC => Self::Classic(input.name("consumer group")?, classic::codec::change(&mut input)?),
             unknown => return Err(DecodeError::UnknownCommand(unknown)),
         };
         input.finish()?;
@@ -196,6 +204,7 @@ impl Command {
             Self::ChangeUser(change) => {
                 FIXED + users::length(change.rights.as_ref().unwrap_or(&Rights::Admin))
             }
+            Self::Classic(_, change) => 2 * FIXED + classic::codec::change_length(change),
             _ => 5 * FIXED,
         }
     }

@@ -1,5 +1,7 @@
 //! Applies the commands of consumers, and those that move a consumer group to another position.
 
+use std::sync::Arc;
+
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{GroupId, RecordId, Timestamp};
 
@@ -31,6 +33,9 @@ impl State {
         now: Timestamp,
         receive: &Receive,
     ) -> Result<Outcome, Refusal> {
+        if let Some(refusal) = self.refusal_for_style(&receive.group, &receive.topic) {
+            return Err(refusal);
+        }
         let group = find_group(&self.groups, &receive.group)?;
         let TopicState { topic, queues, tags, subscriptions } =
             find_topic_mut(&mut self.topics, receive.topic.as_str())?;
@@ -124,7 +129,8 @@ impl State {
         let token = DeliveryToken { record, made_at: now };
         let changed = subscription.cursor(handle).and_then(|(cursor, index)| {
             let mut lease = valid_lease(cursor.leases(), handle.offset.0, handle.token, now)?;
-            lease.attempt = lease.attempt.saturating_sub(u32::from(attempt == Attempt::NotCounted));
+            lease.attempt =
+                lease.attempt.saturating_sub(u32::from(attempt == Attempt::NotCounted && lease.counted));
             let mut invisible_ms = change.invisible_ms;
             if change.at_least_retry_delay {
                 invisible_ms = invisible_ms.max(retry.delay(lease.attempt).as_millis() as u64);
@@ -165,6 +171,9 @@ impl State {
         };
         let subscription = Subscription::new(group.group.order, &topic.queues, start);
         topic.subscriptions.insert(group.group.revision, subscription);
+        if let Some(classic) = self.classic.get_mut(&reset.group) {
+            Arc::make_mut(classic).commit_all(&reset.topic);
+        }
         Ok(Outcome::GroupReset)
     }
 

@@ -37,6 +37,8 @@ pub(crate) struct Lease {
     pub(crate) token: DeliveryToken,
     pub(crate) expires_at: Timestamp,
     pub(crate) attempt: u32,
+    /// Whether this delivery has raised `attempt`. A message that follows a failed one of its message group does not.
+    pub(crate) counted: bool,
 }
 
 /// The expiry of a message that was acknowledged before an earlier one of its message group.
@@ -118,7 +120,15 @@ impl ReceiveContext<'_> {
     }
 
     pub(crate) const fn lease(&self, attempt: u32) -> Lease {
-        Lease { token: self.token, expires_at: self.expires_at, attempt }
+        Lease { token: self.token, expires_at: self.expires_at, attempt, counted: true }
+    }
+
+    /// The lease of a redelivery, which may have the same attempt as the one `before`.
+    pub(crate) const fn lease_after(&self, before: Lease, attempt: u32) -> Lease {
+        Lease {
+            counted: attempt > before.attempt || !self.features.tracks_uncounted_deliveries(),
+            ..self.lease(attempt)
+        }
     }
 }
 
@@ -373,7 +383,7 @@ impl Cursor {
 
     /// Replaces the token and the expiry of a delivery in flight.
     pub(crate) fn change(&mut self, index: &QueueIndex, offset: u64, lease: Lease, changed: LeaseChange) {
-        let changed = Lease { token: changed.token, expires_at: changed.expires_at, attempt: lease.attempt };
+        let changed = Lease { token: changed.token, expires_at: changed.expires_at, ..lease };
         either!(self, cursor => cursor.change(index, offset, lease, changed));
     }
 }

@@ -132,6 +132,7 @@ impl State {
         };
         self.remove_subscriptions(group.revision);
         self.remove_topic(&TopicName::dead_letter_queue_of(name));
+        self.remove_topic(&TopicName::retry_topic_of(name));
         self.next_version();
         Ok(Outcome::GroupDeleted)
     }
@@ -152,7 +153,9 @@ impl State {
         topic.subscriptions.values().map(unconsumed).min().map_or(all, |unconsumed| unconsumed.min(all))
     }
 
+    /// Removes the progress and the members of a consumer group that was removed.
     pub(crate) fn remove_subscriptions(&mut self, group: Revision) {
+        self.classic.retain(|name, _| self.groups.contains_key(name));
         for topic in self.topics.values_mut() {
             topic.subscriptions.remove(&group);
         }

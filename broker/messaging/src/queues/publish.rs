@@ -1,7 +1,8 @@
 //! Publishes messages. Normal messages go to their queue at once; delayed and half messages are stored until they are
 //! due.
 //!
-//! A message that is published again with the same message id within a minute is stored only once.
+//! A message that is published again with the same message id within a minute is stored only once, unless a classic
+//! client has sent it.
 
 use std::hash::Hasher;
 
@@ -72,7 +73,7 @@ impl State {
         header: &PublishHeader<'_>,
     ) -> Result<Outcome, Refusal> {
         let TopicState { topic, queues, tags, .. } = find_topic_mut(&mut self.topics, header.topic)?;
-        if topic.name.is_derived() {
+        if header.classic.is_none() && topic.name.is_derived() {
             return Err(Refusal::DerivedTopic(topic.name.clone()));
         }
         if let Some(refusal) = Refusal::of_kind(&topic.name, topic.kind, header.kind.topic_kind()) {
@@ -83,7 +84,8 @@ impl State {
             return Err(unknown_queue(topic, header.queue, count));
         };
         let revision = topic.revision;
-        let key = (!header.message_id.is_empty()).then(|| DeduplicationKey::of(revision, header.message_id));
+        let is_unique = header.classic.is_none() && !header.message_id.is_empty();
+        let key = is_unique.then(|| DeduplicationKey::of(revision, header.message_id));
         if let Some(target) = key.and_then(|key| self.recent_ids.get(&key))
             && !planted(Fault::StoreTwice)
         {
@@ -128,6 +130,10 @@ impl State {
         {
             self.recent_ids.insert(now, key, target);
         }
-        Ok(Outcome::Published { target: target.expand(self.broker_group, revision), duplicate: false })
+        let target = target.expand(self.broker_group, revision);
+        Ok(match header.classic {
+            Some(_) => Outcome::ClassicPublished { target, record },
+            None => Outcome::Published { target, duplicate: false },
+        })
     }
 }

@@ -100,7 +100,8 @@ fn consumed_through(topic: &TopicState, through: LogIndex) -> Vec<u64> {
         let cursors =
             topic.subscriptions.values().filter_map(|subscription| subscription.cursors().get(queue));
         let consumed = cursors.map(|cursor| cursor.unconsumed(index)).min();
-        consumed.unwrap_or(index.start()).min(index.first_after_batch(through))
+        let without_readers = if topic.topic.name.is_trace() { index.end() } else { index.start() };
+        consumed.unwrap_or(without_readers).min(index.first_after_batch(through))
     };
     topic.queues.iter().enumerate().map(start).collect()
 }
@@ -110,7 +111,7 @@ fn oldest(topic: &TopicState) -> Option<LogIndex> {
 }
 
 fn unconsumed(topic: &TopicState) -> Option<LogIndex> {
-    if topic.subscriptions.is_empty() {
+    if topic.subscriptions.is_empty() && !topic.topic.name.is_trace() {
         return oldest(topic);
     }
     topic.subscriptions.values().filter_map(|subscription| unconsumed_in(subscription, topic)).min()

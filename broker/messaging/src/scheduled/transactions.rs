@@ -157,6 +157,11 @@ impl State {
         self.halves.by_record().len()
     }
 
+    /// The half message that was first stored in `record`, until its transaction ends.
+    pub fn half_message(&self, record: RecordId) -> Option<HalfMessage> {
+        self.half(self.copies.current(record))
+    }
+
     fn half(&self, record: RecordId) -> Option<HalfMessage> {
         let half = self.halves.get(record)?;
         let first = self.copies.original(record);

@@ -22,7 +22,7 @@ const HEADER_LEN: usize = 16;
 pub(super) const PART_BYTES: usize = 1 << 20;
 /// The maximum size of a part, in bytes. A single tag can be as long as all tags of a topic together. All other items
 /// are small.
-const MAX_PART_BYTES: usize = 2 * PART_BYTES + MAX_TAG_BYTES;
+const MAX_PART_BYTES: usize = 2 * PART_BYTES + MAX_TAG_BYTES + crate::classic::MAX_GROUP_BYTES;
 
 /// The number of the next part, and the checksum of the previous one.
 #[derive(Debug, Default)]

@@ -37,7 +37,10 @@ impl State {
         items.extend(self.users().into_iter().map(|user| Item::User(Box::new(user))));
         let mut groups: Vec<_> = self.groups.values().collect();
         groups.sort_unstable_by(|a, b| a.group.name.cmp(&b.group.name));
-        items.extend(groups.into_iter().map(|group| Item::Group(Box::new(group.clone()))));
+        for group in groups {
+            items.push(Item::Group(Box::new(group.clone())));
+            items.extend(self.classic.get(&group.group.name).cloned().map(Item::Classic));
+        }
         let mut topics: Vec<_> = self.topics.values().collect();
         topics.sort_unstable_by(|a, b| a.topic.name.cmp(&b.topic.name));
         for topic in topics {

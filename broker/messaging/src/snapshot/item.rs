@@ -4,7 +4,7 @@
 //!
 //! 1. the header, and the feature level if it is not the first
 //! 2. users by name
-//! 3. consumer groups by name, each followed by a marker if it was created automatically
+//! 3. consumer groups by name, each followed by a marker if it was created automatically, and by its classic consumers
 //! 4. topics by name, each with its tags, its queues with their chunks, and its subscriptions with their cursors
 //! 5. delayed and half messages
 //! 6. ended transactions and recent message ids
@@ -17,6 +17,7 @@ use bytes::{BufMut, BytesMut};
 use mainstay_record::{GroupId, LogIndex, RecordId, Timestamp};
 
 use super::scheduled;
+use crate::classic::{self, ClassicGroup};
 use crate::codec;
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
 use crate::consumers::cursor::{Lease, Leases};
@@ -51,6 +52,10 @@ pub(super) const USER: u8 = 40;
 pub(super) const FEATURES: u8 = 41;
 pub(super) const COPY: u8 = 42;
 pub(super) const AUTO_CREATED: u8 = 43;
+pub(super) const CLASSIC: u8 = 44;
+
+/// The highest bit of the attempt of a lease.
+const NOT_COUNTED: u32 = 1 << 31;
 
 #[derive(Debug)]
 pub(super) enum Item {
@@ -58,6 +63,7 @@ pub(super) enum Item {
     Features(FeatureLevel),
     User(Box<User>),
     Group(Box<GroupState>),
+    Classic(Arc<ClassicGroup>),
     Topic(Box<Topic>),
     /// One item per tag number.
     Tags(Arc<TagTexts>),
@@ -123,6 +129,10 @@ impl Item {
                 if group.auto_created {
                     out.put_u8(AUTO_CREATED);
                 }
+            }
+            Self::Classic(group) => {
+                out.put_u8(CLASSIC);
+                classic::codec::put_group(group, out);
             }
             Self::Topic(topic) => {
                 out.put_u8(TOPIC);
@@ -259,7 +269,7 @@ fn put_leases(leases: &Leases, out: &mut BytesMut) {
         put_record(lease.token.record, out);
         out.put_u64_le(lease.token.made_at.0);
         out.put_u64_le(lease.expires_at.0);
-        out.put_u32_le(lease.attempt);
+        out.put_u32_le(lease.attempt | if lease.counted { 0 } else { NOT_COUNTED });
     }
 }
 
@@ -280,7 +290,10 @@ pub(super) fn leases(input: &mut Reader<'_>, start: u64, next: u64) -> Result<Le
         };
         let expires_at = Timestamp(input.u64_le("expiry")?);
         let attempt = input.u32_le("attempt")?;
-        leases.insert(offset, Lease { token, expires_at, attempt });
+        leases.insert(
+            offset,
+            Lease { token, expires_at, attempt: attempt & !NOT_COUNTED, counted: attempt & NOT_COUNTED == 0 },
+        );
     }
     Ok(leases)
 }

@@ -110,7 +110,7 @@ fn chunk(offset: u64, indexes: &[u64], tag: u32) -> Item {
 
 fn cursor(next: u64, leased: &[u64]) -> Item {
     let token = DeliveryToken { record: message(9, 0).record, made_at: Timestamp(9) };
-    let lease = Lease { token, expires_at: Timestamp(20), attempt: 1 };
+    let lease = Lease { token, expires_at: Timestamp(20), attempt: 1, counted: true };
     Item::Cursor(next, Arc::new(leased.iter().map(|offset| (*offset, lease)).collect::<Leases>()), Vec::new())
 }
 
@@ -311,6 +311,7 @@ fn state_with_messages() -> State {
             message_id: format!("{queue}{tag:?}"),
             keys: Vec::new(),
             properties: Vec::new(),
+            classic: None,
             trace_context: None,
             born_at: Timestamp(0),
             born_host: String::new(),

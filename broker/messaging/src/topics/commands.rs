@@ -1,6 +1,9 @@
 //! Creates and deletes topics. Each consumer group has a dead-letter queue, a topic that only the broker creates.
 
+use std::sync::Arc;
+
 use crate::command::CreateTopic;
+use crate::features::FeatureLevel;
 use crate::outcome::{Outcome, Refusal};
 use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagTable;
@@ -12,7 +15,9 @@ use crate::types::names::{GroupName, TopicName};
 impl State {
     pub(crate) fn create_topic(&mut self, create: &CreateTopic) -> Result<Outcome, Refusal> {
         self.require_metadata_group()?;
-        if create.name.is_derived() {
+        let is_retry_topic = self.features >= FeatureLevel::CLASSIC
+            && create.name.retry_group().is_some_and(|group| self.groups.contains_key(&group));
+        if create.name.is_derived() && !is_retry_topic {
             return Err(Refusal::DerivedTopic(create.name.clone()));
         }
         if let Some(TopicState { topic, .. }) = self.topics.get(&create.name) {
@@ -59,6 +64,7 @@ impl State {
         self.delayed.remove_topic(revision);
         self.halves.remove_topic(revision);
         self.copies.remove_topic(revision);
+        self.classic.values_mut().for_each(|group| Arc::make_mut(group).remove_topic(name));
         true
     }
 

@@ -135,7 +135,7 @@ impl GroupTrace {
         if let Some((_, DeliveryStatus::InFlight { record, at, attempt, until })) = progress {
             let token = DeliveryToken { record: *record, made_at: *at };
             new.tokens.insert((*record, *at));
-            new.last = Some(Lease { token, expires_at: *until, attempt: *attempt });
+            new.last = Some(Lease { token, expires_at: *until, attempt: *attempt, counted: true });
         }
         new
     }
@@ -209,7 +209,12 @@ impl Replay<'_> {
         let now = token.made_at;
         Some(match action {
             Action::Deliver { until } => {
-                let lease = self.set_lease(Lease { token, expires_at: until, attempt: self.attempt + 1 });
+                let lease = self.set_lease(Lease {
+                    token,
+                    expires_at: until,
+                    attempt: self.attempt + 1,
+                    counted: true,
+                });
                 self.attempt = lease.attempt;
                 EventKind::Delivered { until: lease.expires_at }
             }

@@ -13,8 +13,12 @@ pub const MAX_GROUP_LEN: usize = 120;
 /// Maximum length of the name of a retry or dead-letter topic, in characters.
 const MAX_DERIVED_TOPIC_LEN: usize = 255;
 
+/// Classic clients send their message traces to this topic.
+pub const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
+
+const RETRY_PREFIX: &str = "%RETRY%";
 const DEAD_LETTER_PREFIX: &str = "%DLQ%";
-pub(crate) const DERIVED_TOPIC_PREFIXES: [&str; 2] = ["%RETRY%", DEAD_LETTER_PREFIX];
+pub(crate) const DERIVED_TOPIC_PREFIXES: [&str; 2] = [RETRY_PREFIX, DEAD_LETTER_PREFIX];
 const SYSTEM_TOPICS: [&str; 5] =
     ["TBW102", "SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT", "TRANS_CHECK_MAX_TIME_TOPIC"];
 const SYSTEM_TOPIC_PREFIX: &str = "rmq_sys_";
@@ -86,6 +90,21 @@ impl TopicName {
         self.as_str().strip_prefix(DEAD_LETTER_PREFIX)?.parse().ok()
     }
 
+    /// The topic in which the failed messages of a group's classic consumers come again.
+    pub fn retry_topic_of(group: &GroupName) -> Self {
+        Self(format!("{RETRY_PREFIX}{group}").into())
+    }
+
+    /// The consumer group, if this is a retry topic.
+    pub fn retry_group(&self) -> Option<GroupName> {
+        self.as_str().strip_prefix(RETRY_PREFIX)?.parse().ok()
+    }
+
+    /// Whether this is the [`TRACE_TOPIC`]. Its messages count as consumed while no consumer group reads it.
+    pub fn is_trace(&self) -> bool {
+        self.as_str() == TRACE_TOPIC
+    }
+
     /// Whether this is a retry or dead-letter topic. Only the broker creates such topics and publishes to them.
     pub fn is_derived(&self) -> bool {
         DERIVED_TOPIC_PREFIXES.iter().any(|prefix| self.as_str().starts_with(prefix))
@@ -95,7 +114,9 @@ impl TopicName {
 fn check_topic(name: &str) -> Result<(), NameProblem> {
     let derived = DERIVED_TOPIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     check_characters(name, if derived { MAX_DERIVED_TOPIC_LEN } else { MAX_TOPIC_LEN })?;
-    if SYSTEM_TOPICS.contains(&name) || starts_with_ignoring_case(name, SYSTEM_TOPIC_PREFIX) {
+    if SYSTEM_TOPICS.contains(&name)
+        || (starts_with_ignoring_case(name, SYSTEM_TOPIC_PREFIX) && name != TRACE_TOPIC)
+    {
         return Err(NameProblem::Reserved);
     }
     Ok(())

@@ -81,7 +81,13 @@ fn message_kind() -> impl Strategy<Value = MessageKind> {
 }
 
 fn publish() -> impl Strategy<Value = Command> {
-    let encoding = prop::sample::select(vec![Encoding::Identity, Encoding::Gzip]);
+    let encoding = prop::sample::select(vec![
+        Encoding::Identity,
+        Encoding::Gzip,
+        Encoding::Zlib,
+        Encoding::Lz4,
+        Encoding::Zstd,
+    ]);
     let place = (topic_name(), any::<u32>(), message_kind(), option::of(".{0,9}"));
     let texts = (".{0,40}", vec(".{0,9}", 0..4), vec((".{0,9}", ".{0,200}"), 0..4), option::of(".{0,9}"));
     let rest = (any::<u64>(), ".{0,9}", encoding, vec(any::<u8>(), 0..300));
@@ -92,6 +98,10 @@ fn publish() -> impl Strategy<Value = Command> {
             (born_at, born_host, encoding, body),
         )| {
             Command::Publish(Publish {
+                classic: (encoding == Encoding::Zlib).then_some(mainstay_messaging::classic::ClassicFields {
+                    flag: -1,
+                    reconsume_times: u32::MAX,
+                }),
                 topic,
                 queue: QueueId(queue),
                 kind,

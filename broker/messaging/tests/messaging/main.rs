@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod acknowledging;
+mod classic;
 mod clock;
 mod codec;
 mod copy_forward;

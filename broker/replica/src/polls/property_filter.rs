@@ -301,6 +301,7 @@ mod tests {
                 message_id: index.to_string(),
                 keys: Vec::new(),
                 properties: Vec::new(),
+                classic: None,
                 trace_context: None,
                 born_at: Timestamp(0),
                 born_host: String::new(),

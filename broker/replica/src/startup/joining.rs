@@ -131,6 +131,7 @@ impl JoiningReplica {
             | Input::PeerGone(_)
             | Input::PeerIdentified
             | Input::FilterEvaluated(_)
+            | Input::HoldPull(_)
             | Input::GiveBack(_)
             | Input::Copies(_)
             | Input::SnapshotWritten(_)
@@ -222,6 +223,7 @@ impl JoiningReplica {
             must_raise_version: false,
             releasing_since: None,
             polls: Polls::default(),
+            held_pulls: Default::default(),
             filter_evaluations: FilterEvaluations::default(),
             peers: host.peers,
             jobs: host.jobs,

@@ -190,6 +190,8 @@ pub(super) fn refusal_status(refusal: &Refusal) -> Status {
         Refusal::TooManyTags { .. } => Status::resource_exhausted(text),
         Refusal::WrongKind { .. }
         | Refusal::DeadLetters { .. }
+        | Refusal::TooManyMembers(_)
+        | Refusal::ClassicConsumers(_)
         | Refusal::NotMetadataGroup
         | Refusal::IsMetadataGroup => Status::failed_precondition(text),
     }

@@ -15,6 +15,7 @@ use super::leaders::{LocalError, Origin, Peer, forwarded, local_error};
 use super::{AdminService, Answer, convert};
 use crate::config::Member;
 use crate::peers::clients;
+use crate::rocketmq::compression::Codecs;
 
 /// Timeout for the status of one broker.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,11 +95,12 @@ async fn peek_local(
     })?;
     let mut messages = Vec::with_capacity(located.len());
     for (offset, record) in located {
-        let publish =
+        let mut publish =
             service.group.load(record).await.map_err(|error| Status::internal(error.to_string()))?;
+        Codecs::NONE.adapt(&mut publish);
         messages.push(PeekedMessage {
             offset,
-            topic: publish.topic.to_string(),
+            topic: publish.original_topic().to_owned(),
             born_at_ms: publish.born_at.0,
             message_group: match publish.kind {
                 MessageKind::Fifo { message_group } => message_group,

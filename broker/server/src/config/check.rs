@@ -10,8 +10,9 @@ use mainstay_record::{GroupId, majority};
 use super::auth;
 use super::file::{self, File};
 use super::{
-    BrokerGroup, Config, ConsumerGroups, Flush, InternalCertificate, Limits, Listen, MEMBER_VARIABLE,
-    Replication, ReplicationMode, Retention, Storage, TlsFiles, Tokens, Topics,
+    BrokerGroup, ClassicAddresses, Config, ConsumerGroups, Flush, InternalCertificate, Limits, Listen,
+    MEMBER_VARIABLE, Replication, ReplicationMode, Retention, Storage, TlsFiles, Tokens, Topics,
+    default_classic_listen,
 };
 use crate::memory::{MIN_BUDGET, default_budget};
 
@@ -42,6 +43,7 @@ pub(super) fn check(file: File, fallback_member: Option<String>) -> Result<Confi
     if file.cluster.trim().is_empty() {
         return Err(ConfigError::invalid("cluster", "must not be empty"));
     }
+    let classic_addresses = ClassicAddresses::check(&file.groups)?;
     let groups = groups(file.groups)?;
     let group = GroupId(file.group);
     let own = groups.get(group.0 as usize).ok_or_else(|| {
@@ -84,6 +86,7 @@ pub(super) fn check(file: File, fallback_member: Option<String>) -> Result<Confi
         auth: auth::check(&file.auth)?,
         groups,
         initial_groups: file.initial_groups,
+        classic_addresses,
     })
 }
 
@@ -102,7 +105,7 @@ fn groups(mut groups: Vec<file::Group>) -> Result<Vec<BrokerGroup>, ConfigError>
         }
     }
     let checked = |group: file::Group| {
-        let file::Group { id, address, members } = group;
+        let file::Group { id, address, members, .. } = group;
         BrokerGroup { id: GroupId(id), address, members }
     };
     let groups: Vec<_> = groups.into_iter().map(checked).collect();
@@ -227,8 +230,14 @@ fn listen(file: &file::Listen) -> Result<Listen, ConfigError> {
         text.parse::<SocketAddr>()
             .map_err(|_| ConfigError::invalid(key, format!("'{text}' is not an IP address and port")))
     };
+    let client = parse("listen.client", &file.client)?;
     Ok(Listen {
-        client: parse("listen.client", &file.client)?,
+        client,
+        classic: match file.classic.as_deref() {
+            None => default_classic_listen(client),
+            Some("off") => None,
+            Some(address) => Some(parse("listen.classic", address)?),
+        },
         internal: parse("listen.internal", &file.internal)?,
         http: parse("listen.http", &file.http)?,
     })
@@ -276,7 +285,7 @@ fn secret(file: &file::Internal, internal: SocketAddr) -> Result<Option<Tokens>,
     }
 }
 
-fn host_and_port(text: &str) -> Result<(), String> {
+pub(super) fn host_and_port(text: &str) -> Result<(), String> {
     let valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty()
             && port.parse::<u16>().is_ok()

@@ -123,6 +123,8 @@ impl Default for Storage {
 pub(super) struct Listen {
     /// Clients: gRPC with TLS or plaintext, detected by the first byte.
     pub(super) client: String,
+    /// Classic clients, or `off`. The default is port 9876 if `client` has its default port.
+    pub(super) classic: Option<String>,
     /// Replicas, operator and command line.
     pub(super) internal: String,
     /// Probes and metrics.
@@ -133,6 +135,7 @@ impl Default for Listen {
     fn default() -> Self {
         Self {
             client: "0.0.0.0:8081".to_owned(),
+            classic: None,
             internal: "0.0.0.0:8082".to_owned(),
             http: "0.0.0.0:8080".to_owned(),
         }
@@ -244,6 +247,8 @@ pub(super) struct Group {
     pub(super) id: u32,
     /// Host and port that clients get in routes.
     pub(super) address: String,
+    /// The same for classic clients. The default is the host of `address` with the port of `listen.classic`.
+    pub(super) classic_address: Option<String>,
     /// The replicas, each with its name and the address of its internal port.
     pub(super) members: Vec<Member>,
 }

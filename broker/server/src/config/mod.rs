@@ -8,6 +8,7 @@ mod administrator;
 mod auth;
 mod certificate;
 mod check;
+mod classic;
 mod file;
 mod tokens;
 mod units;
@@ -27,6 +28,7 @@ pub use auth::{Auth, ClientDates};
 pub use certificate::InternalCertificate;
 pub use check::ConfigError;
 pub(crate) use check::check_addresses;
+pub use classic::{CLASSIC_ADDRESS_VARIABLE, ClassicAddresses, default_classic_listen};
 pub use tokens::Tokens;
 
 /// The environment variable with the name of the member, if the file does not set it.
@@ -62,6 +64,7 @@ pub struct Config {
     pub groups: Vec<BrokerGroup>,
     /// See [`Self::initial_groups`]. `None` if the cluster has no other groups.
     pub initial_groups: Option<u32>,
+    pub classic_addresses: ClassicAddresses,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -122,6 +125,8 @@ pub struct Retention {
 #[derive(Debug, Clone)]
 pub struct Listen {
     pub client: SocketAddr,
+    /// `None` if classic clients are not served.
+    pub classic: Option<SocketAddr>,
     pub internal: SocketAddr,
     pub http: SocketAddr,
 }
@@ -238,6 +243,7 @@ impl Config {
                 members: vec![Member { name: member, address: listen.internal.to_string() }],
             }],
             initial_groups: None,
+            classic_addresses: ClassicAddresses::default(),
             listen,
         }
     }

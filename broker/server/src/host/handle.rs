@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::Expression;
 use mainstay_messaging::{
-    Command, Delivery, GroupName, Metadata, Outcome, Publish, ReceiptHandle, Receive, State, TopicName,
+    Command, Delivery, GroupName, Metadata, Outcome, Publish, QueueOffset, ReceiptHandle, Receive, State,
+    TopicName,
 };
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 use mainstay_replica::{
-    GroupView, Input, Inputs, LoadError, MAX_BATCH_RECORD_BYTES, Poll, PropertyFilter, Proposal,
+    GroupView, HeldPull, Input, Inputs, LoadError, MAX_BATCH_RECORD_BYTES, Poll, PropertyFilter, Proposal,
     ProposeError, ReceiveError, Seen, StoredMessage, Undelivered, detach_body, read_message,
 };
 use mainstay_storage::Log;
@@ -119,6 +121,13 @@ impl GroupHandle {
         pending.answer().await
     }
 
+    /// Waits until the queue no longer ends at `end`, or this replica no longer leads.
+    pub(crate) async fn hold_pull(&self, queue: TopicQueue, end: QueueOffset) {
+        let (wake, woken) = oneshot::channel();
+        let _ = self.send(Input::HoldPull(HeldPull { queue, end, wake }));
+        let _ = woken.await;
+    }
+
     /// Returns deliveries that did not reach a consumer. They are delivered again soon.
     pub fn give_back(&self, group: GroupName, topic: TopicName, handles: Vec<ReceiptHandle>, seen: Seen) {
         // Fails only after the replica has ended, and then there is nothing to deliver.
@@ -152,12 +161,14 @@ impl GroupHandle {
     }
 
     /// Reads messages in the order of `records` until their bodies have `bytes` in total, and stops before the first
-    /// body that is larger than `largest` bytes. Small messages do not keep their batch in memory.
+    /// body that is larger than `largest` bytes. Small messages do not keep their batch in memory. `adapt` may
+    /// change a message before it is measured.
     pub async fn load_within(
         &self,
         records: &[RecordId],
         bytes: usize,
         largest: usize,
+        adapt: impl Fn(&mut Publish),
     ) -> Vec<Result<StoredMessage, LoadError>> {
         let (mut loaded, mut size) = (Vec::with_capacity(records.len()), 0);
         while size < bytes
@@ -168,7 +179,9 @@ impl GroupHandle {
             let batches = Batches::read(&self.shared.batches, &[*next]).await;
             self.report_unreadable(&batches);
             for record in &records[loaded.len()..][..run] {
-                let stored = batches.of(*record).and_then(|batch| Ok((read_message(batch, *record)?, batch)));
+                let mut stored =
+                    batches.of(*record).and_then(|batch| Ok((read_message(batch, *record)?, batch)));
+                stored.iter_mut().for_each(|(stored, _)| adapt(&mut stored.publish));
                 let length = stored.as_ref().map_or(0, |(stored, _)| stored.publish.body.len());
                 if length > largest {
                     return loaded;

@@ -90,7 +90,7 @@ async fn handshake<Handshake: Future<Output = io::Result<TlsStream<TcpStream>>>>
     Ok(Some(if first[0] == TLS_HANDSHAKE {
         Connection::tls(tls(stream).await?, peer)
     } else {
-        Connection::plain(stream, peer)
+        Connection::plain(stream, peer, first[0])
     }))
 }
 

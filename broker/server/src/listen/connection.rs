@@ -21,6 +21,7 @@ use super::CONNECTION_WINDOW;
 pub struct Connection {
     transport: Transport,
     peer: SocketAddr,
+    pub(super) is_http2: bool,
     closing: Arc<CancellationToken>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     window: Arc<Semaphore>,
@@ -94,19 +95,30 @@ impl PeerInfo {
 }
 
 impl Connection {
-    pub(super) fn plain(stream: TcpStream, peer: SocketAddr) -> Self {
-        Self::new(Transport::Plain(stream), peer)
+    pub(super) fn plain(stream: TcpStream, peer: SocketAddr, first_byte: u8) -> Self {
+        // HTTP/2 starts with `PRI`.
+        Self { is_http2: first_byte == b'P', ..Self::new(Transport::Plain(stream), peer) }
     }
 
     pub(super) fn tls(stream: TlsStream<TcpStream>, peer: SocketAddr) -> Self {
-        Self::new(Transport::Tls(Box::new(stream)), peer)
+        Self {
+            is_http2: stream.get_ref().1.alpn_protocol().is_some(),
+            ..Self::new(Transport::Tls(Box::new(stream)), peer)
+        }
     }
 
     fn new(transport: Transport, peer: SocketAddr) -> Self {
         let closing = Arc::<CancellationToken>::default();
         let closed = Box::pin((*closing).clone().cancelled_owned());
         let window = Arc::new(Semaphore::new(CONNECTION_WINDOW as usize / 2 / 1024));
-        Self { transport, peer, closing, closed, window, _open: None }
+        Self { transport, peer, is_http2: true, closing, closed, window, _open: None }
+    }
+
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+        match &self.transport {
+            Transport::Plain(stream) => stream.local_addr(),
+            Transport::Tls(stream) => stream.get_ref().0.local_addr(),
+        }
     }
 
     /// Counts the connection in `open` until it is closed.

@@ -1,4 +1,4 @@
-//! The port for clients: gRPC over TLS and over plaintext on the same address.
+//! The ports for clients, each with TLS and plaintext. The classic port serves gRPC as well.
 
 mod accept;
 mod certificate;
@@ -6,15 +6,17 @@ mod connection;
 mod tls;
 
 use std::fmt;
+use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tracing::warn;
@@ -50,6 +52,7 @@ pub(crate) const DEAD_CONNECTION_TIMEOUT: Duration =
 /// The client port, bound.
 pub struct ClientPort {
     listener: TcpListener,
+    pub(crate) classic: Option<TcpListener>,
     certificate: Arc<Certificate>,
     open: Arc<AtomicUsize>,
 }
@@ -75,7 +78,7 @@ impl ClientPort {
         let certificate = Arc::new(Certificate::load(tls)?);
         let listener =
             TcpListener::bind(address).await.map_err(|error| ListenError::Bind { address, error })?;
-        Ok(Self { listener, certificate, open: Arc::default() })
+        Ok(Self { listener, classic: None, certificate, open: Arc::default() })
     }
 
     /// # Errors
@@ -93,16 +96,28 @@ impl ClientPort {
     ///
     /// # Errors
     /// When the HTTP server fails as a whole.
-    pub(crate) async fn serve(
+    pub(crate) async fn serve<Served: Future<Output = ()> + Send + 'static>(
         self,
         routes: Routes,
+        serve_classic: impl Fn(Connection) -> Served,
         budget: Budget,
         stop: CancellationToken,
     ) -> Result<(), tonic::transport::Error> {
-        let Self { listener, certificate, open } = self;
+        let Self { listener, classic, certificate, open } = self;
         tokio::spawn(Arc::clone(&certificate).reload_on_change(stop.clone()));
-        let incoming = accept(listener, move |stream| certificate.acceptor().accept(stream), stop.clone())
-            .map(move |connection| io::Result::Ok(connection.counted(&open)));
+        let tls = move |stream| certificate.acceptor().accept(stream);
+        let connections = |listener| {
+            accept(listener, tls.clone(), stop.clone()).map(|connection| connection.counted(&open))
+        };
+        let classic_tasks = TaskTracker::new();
+        let others = stream::iter(classic.map(connections)).flatten().filter_map(|connection| {
+            if connection.is_http2 {
+                return ready(Some(connection));
+            }
+            classic_tasks.spawn(serve_classic(connection));
+            ready(None)
+        });
+        let incoming = stream::select(connections(listener), others).map(io::Result::Ok);
         let server = Server::builder()
             .trace_fn(spans::of_call)
             .initial_stream_window_size(STREAM_WINDOW)
@@ -114,12 +129,16 @@ impl ClientPort {
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .layer(MemoryLimitLayer::new(budget))
             .add_routes(routes);
-        let stopping = stop.clone();
-        let serving = server.serve_with_incoming_shutdown(incoming, async move { stop.cancelled().await });
+        let serving = async {
+            let served = server.serve_with_incoming_shutdown(incoming, stop.cancelled()).await;
+            classic_tasks.close();
+            classic_tasks.wait().await;
+            served
+        };
         tokio::pin!(serving);
         tokio::select! {
             outcome = &mut serving => outcome,
-            () = drain_timeout(stopping) => {
+            () = drain_timeout(stop.clone()) => {
                 warn!("calls were still open {} s after the stop", DRAIN_TIMEOUT.as_secs());
                 Ok(())
             }

@@ -192,7 +192,10 @@ mod tests {
 
     fn config() -> Arc<Config> {
         let local: SocketAddr = "127.0.0.1:8081".parse().unwrap();
-        Arc::new(Config::single("/data".into(), Listen { client: local, internal: local, http: local }))
+        Arc::new(Config::single(
+            "/data".into(),
+            Listen { client: local, classic: None, internal: local, http: local },
+        ))
     }
 
     fn request(members: &[(&str, &str)]) -> SetAddressesRequest {

@@ -4,6 +4,7 @@
 //! which has to fit into one batch of the log.
 
 use mainstay_proto::control::admin_client::AdminClient;
+use mainstay_proto::control::classic_client::ClassicClient;
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_record::MAX_BATCH_BYTES;
@@ -28,4 +29,8 @@ pub(crate) fn control(channel: PeerChannel) -> ControlClient<PeerChannel> {
 pub(crate) fn rocketmq(channel: PeerChannel) -> MessagingServiceClient<PeerChannel> {
     let client = MessagingServiceClient::new(channel);
     client.max_decoding_message_size(MAX_BYTES).max_encoding_message_size(MAX_BYTES)
+}
+
+pub(crate) fn classic(channel: PeerChannel) -> ClassicClient<PeerChannel> {
+    ClassicClient::new(channel).max_decoding_message_size(MAX_BYTES)
 }

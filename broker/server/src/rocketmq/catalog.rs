@@ -77,7 +77,7 @@ fn create_topic_command(config: &Config, name: &TopicName) -> Option<Command> {
     // Dead-letter topics are created together with their consumer group, not on first use.
     let is_derived = name.as_str().starts_with('%');
     let queues = QueueCount::new(config.topics.queues).ok()?;
-    (config.topics.auto_create && !is_derived)
+    (config.topics.auto_create && !is_derived && !name.is_trace())
         .then(|| Command::CreateTopic(CreateTopic { name: name.clone(), kind: TopicKind::Normal, queues }))
 }
 
@@ -119,6 +119,43 @@ impl Catalog {
     /// `ILLEGAL_TOPIC`, `TOPIC_NOT_FOUND`, or why it could not be created.
     pub(crate) async fn topic(&self, name: Option<&Resource>, deadline: Instant) -> Checked<Topic> {
         self.entry(name, deadline, |name| create_topic_command(&self.config, name)).await
+    }
+
+    /// The topic with this full name. If it is missing, `new` may give the type and the queues to create it with.
+    ///
+    /// # Errors
+    /// As [`Self::topic`].
+    pub(crate) async fn topic_or(
+        &self,
+        name: &str,
+        new: impl Fn(&TopicName) -> Option<(TopicKind, u32)>,
+        deadline: Instant,
+    ) -> Checked<Topic> {
+        let create = |name: &TopicName| {
+            let (kind, queues) = new(name)?;
+            Some(Command::CreateTopic(CreateTopic {
+                name: name.clone(),
+                kind,
+                queues: QueueCount::new(queues).ok()?,
+            }))
+        };
+        self.entry(Some(&names::resource(name)), deadline, create).await
+    }
+
+    /// The consumer group with this full name. If it is missing, it is created only with an `order`.
+    ///
+    /// # Errors
+    /// As [`Self::group`].
+    pub(crate) async fn group_or(
+        &self,
+        name: &str,
+        order: Option<DeliveryOrder>,
+        deadline: Instant,
+    ) -> Checked<ConsumerGroup> {
+        self.entry(Some(&names::resource(name)), deadline, |name| {
+            create_group_command(&self.config, name, order?)
+        })
+        .await
     }
 
     /// Checks that the topic exists, without creating it.

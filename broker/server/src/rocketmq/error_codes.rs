@@ -23,7 +23,9 @@ pub(crate) fn propose_error(error: &ProposeError) -> Result<Refusal, NotLeader> 
         }
         ProposeError::FlushTimeout | ProposeError::NotTaken => Code::MasterPersistenceTimeout,
         ProposeError::ReplicaTimeout => Code::SlavePersistenceTimeout,
-        ProposeError::TooFewReplicas | ProposeError::NoQuorum => Code::HaNotAvailable,
+        ProposeError::OlderReplicas | ProposeError::TooFewReplicas | ProposeError::NoQuorum => {
+            Code::HaNotAvailable
+        }
         ProposeError::Deadline | ProposeError::LeadershipLost => Code::ProxyTimeout,
         ProposeError::Fenced(_) => Code::InternalServerError,
         // Clients back off only after this code. The protocol has none for a full disk.
@@ -51,6 +53,7 @@ pub(crate) fn state_refusal(refusal: &StateRefusal) -> Refusal {
         StateRefusal::TopicExistsDifferently { .. } | StateRefusal::GroupExistsDifferently { .. } => {
             Code::PreconditionFailed
         }
+        StateRefusal::ClassicConsumers(_) | StateRefusal::TooManyMembers(_) => Code::Forbidden,
         StateRefusal::WrongKind { .. } => Code::MessagePropertyConflictWithType,
         StateRefusal::DerivedTopic(_) => Code::IllegalTopic,
         StateRefusal::TooManyTags { .. } => Code::IllegalMessageTag,

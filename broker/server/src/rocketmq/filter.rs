@@ -61,7 +61,7 @@ impl Filters {
         }
     }
 
-    fn parse_sql(&self, text: &str) -> Checked<Arc<Expression>> {
+    pub(super) fn parse_sql(&self, text: &str) -> Checked<Arc<Expression>> {
         if let Some(known) = self.cache.lock().get(text) {
             return Ok(known);
         }

@@ -35,6 +35,17 @@ const NOT_LEADER_HEADER: &str = "x-mainstay-not-leader";
 /// gRPC client for the client API of another broker.
 pub(crate) type PeerClient = MessagingServiceClient<PeerChannel>;
 
+/// A gRPC client through which calls are forwarded.
+pub(crate) trait Peer {
+    fn on(channel: PeerChannel) -> Self;
+}
+
+impl Peer for PeerClient {
+    fn on(channel: PeerChannel) -> Self {
+        clients::rocketmq(channel)
+    }
+}
+
 /// Why a client call failed.
 #[derive(Debug)]
 pub(crate) enum CallError {
@@ -69,7 +80,7 @@ impl From<Refusal> for LocalError {
 }
 
 /// A client call that the leader has to answer. It may be attempted several times, each time from the start.
-pub(crate) trait LeaderCall: Sync {
+pub(crate) trait LeaderCall<P = PeerClient>: Sync {
     type Answer: Send;
 
     /// The call may be retried although its outcome is unknown.
@@ -81,7 +92,7 @@ pub(crate) trait LeaderCall: Sync {
     fn local(&self) -> impl Future<Output = Result<Self::Answer, LocalError>> + Send;
 
     /// Forwards the call to `leader`.
-    fn remote(&self, leader: PeerClient) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+    fn remote(&self, leader: P) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 }
 
 #[derive(Debug, Clone)]
@@ -106,7 +117,7 @@ impl Forwarder {
     ///
     /// # Errors
     /// On the client-facing broker, `PROXY_TIMEOUT` if no leader is found before `until` or before this broker stops.
-    pub(crate) async fn on_leader<C: LeaderCall>(
+    pub(crate) async fn on_leader<P: Peer, C: LeaderCall<P>>(
         &self,
         target: GroupId,
         caller: &Caller,
@@ -137,7 +148,7 @@ impl Forwarder {
     }
 
     /// `None` if the call may be retried: it was not executed, or it is idempotent.
-    async fn call_peer<C: LeaderCall>(
+    async fn call_peer<P: Peer, C: LeaderCall<P>>(
         &self,
         target: GroupId,
         until: Instant,
@@ -149,9 +160,9 @@ impl Forwarder {
             return Ok(None);
         };
         let channel = if C::RETURNS_MESSAGES { leader.messages() } else { leader.channel() };
-        let peer = clients::rocketmq(channel);
+
         let reason = tokio::select! {
-            answer = tokio::time::timeout_at(deadline, call.remote(peer)) => match answer {
+            answer = tokio::time::timeout_at(deadline, call.remote(P::on(channel))) => match answer {
                 Ok(Ok(answer)) => {
                     leader.answered();
                     return Ok(Some(answer));

@@ -197,14 +197,18 @@ fn check_properties(message: &Message, other_bytes: usize) -> Checked<()> {
     Ok(())
 }
 
-fn check_property(name: &str, value: &str) -> Result<(), String> {
-    check_text(name).map_err(|why| format!("key {why}"))?;
-    let reserved = if name.starts_with(RESERVED_PREFIX) {
+/// Whether gRPC clients cannot use a property of this name.
+pub(super) fn is_reserved(name: &str) -> bool {
+    if name.starts_with(RESERVED_PREFIX) {
         RESERVED_UNDERSCORED.contains(&name)
     } else {
         RESERVED_PROPERTIES.binary_search(&name).is_ok()
-    };
-    if reserved {
+    }
+}
+
+fn check_property(name: &str, value: &str) -> Result<(), String> {
+    check_text(name).map_err(|why| format!("key {why}"))?;
+    if is_reserved(name) {
         return Err(format!("key '{name}' is reserved"));
     }
     if value.chars().any(char::is_control) {

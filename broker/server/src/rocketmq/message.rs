@@ -12,13 +12,14 @@ use mainstay_proto::rocketmq::{
 use mainstay_record::Timestamp;
 use md5::{Digest as _, Md5};
 
+use super::limits::is_reserved;
 use super::names::full_name;
 use super::times::{timestamp, wire_duration, wire_timestamp};
 use crate::host::StoredMessage;
 
 /// User properties that the broker adds to delivered messages. It removes them from sent messages, because clients may
 /// resend messages that they received.
-const MESSAGE_GROUP: &str = "__SHARDINGKEY";
+pub(super) const MESSAGE_GROUP: &str = "__SHARDINGKEY";
 const TRANSACTION: &str = "__transactionId__";
 
 /// Converts a validated message of a producer to the record that is stored.
@@ -41,6 +42,7 @@ pub(crate) fn to_publish(
         keys: system.keys.clone(),
         properties: properties.map(|(name, value)| (name.clone(), value.clone())).collect(),
         trace_context: system.trace_context.clone(),
+        classic: None,
         born_at: system.born_timestamp.as_ref().map_or(now, timestamp),
         born_host: system.born_host.clone(),
         encoding: match Encoding::try_from(system.body_encoding) {
@@ -69,7 +71,7 @@ pub(crate) fn matches_delivery(stored: &StoredMessage, delivery: &Delivery, topi
     let StoredMessage { publish, stored_at, .. } = stored;
     // A dead letter refers to the record of the original message.
     let is_in_queue = if topic.is_derived() {
-        !publish.topic.is_derived()
+        !publish.topic.is_derived() || publish.classic.is_some()
     } else {
         publish.topic == *topic && publish.queue == delivery.queue
     };
@@ -115,11 +117,15 @@ pub(crate) fn stored_message(
     store_host: &str,
 ) -> Message {
     let StoredMessage { publish: mut stored, stored_at, .. } = stored;
-    let moved = full_name(Some(&topic)) != stored.topic.as_str();
+    let moved = full_name(Some(&topic)) != stored.original_topic();
     let origin = moved.then(|| DeadLetterQueue {
-        topic: stored.topic.as_str().to_owned(),
+        topic: stored.original_topic().to_owned(),
         message_id: stored.message_id.clone(),
     });
+    if stored.classic.is_some() {
+        stored.properties.retain(|(name, _)| !is_reserved(name));
+        stored.keys.retain(|key| !key.is_empty());
+    }
     let (mut properties, body) = (std::mem::take(&mut stored.properties), stored.body.clone());
     if let MessageKind::Fifo { message_group } = &stored.kind {
         properties.push((MESSAGE_GROUP.to_owned(), message_group.clone()));
@@ -149,8 +155,9 @@ fn system_properties(stored: Publish) -> SystemProperties {
         keys: stored.keys,
         message_id: stored.message_id,
         body_encoding: match stored.encoding {
-            mainstay_messaging::Encoding::Identity => Encoding::Identity as i32,
             mainstay_messaging::Encoding::Gzip => Encoding::Gzip as i32,
+            // Other compressions were undone when the message was loaded.
+            _ => Encoding::Identity as i32,
         },
         born_timestamp: Some(wire_timestamp(stored.born_at)),
         born_host: stored.born_host,

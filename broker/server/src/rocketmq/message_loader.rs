@@ -9,6 +9,7 @@ use mainstay_record::RecordId;
 use prost::Message as _;
 use tracing::{debug, error};
 
+use super::compression::Codecs;
 use super::limits::{MAX_BODY_BYTES, MAX_PROPERTY_BYTES};
 use super::message::{delivered_message, matches_delivery};
 use super::relayed_response::ANSWER_BYTES;
@@ -51,12 +52,14 @@ pub(super) async fn load_records(
     answers: &AnswerShares,
     connection: Option<&ConnectionHandle>,
     records: &[RecordId],
+    codecs: Codecs,
     until: Instant,
 ) -> Option<Loaded> {
     for (size, share) in [(SMALL, &answers.small), (LARGE, &answers.large)] {
         let taking = share.reserve(size.max_memory());
         let mut reservation = tokio::time::timeout_at(until.into(), taking).await.ok()?;
-        let loaded = group.load_within(records, size.bytes, size.largest).await;
+        let loaded =
+            group.load_within(records, size.bytes, size.largest, |message| codecs.adapt(message)).await;
         if !loaded.is_empty() {
             reservation.held_by(connection);
             return Some((loaded, reservation));
@@ -140,7 +143,9 @@ impl MessageLoader {
     async fn load(self, remaining: VecDeque<Delivery>, until: Instant) -> LoadedPart {
         let records: Vec<_> = remaining.iter().map(|delivery| delivery.record).collect();
         let connection = self.connection.as_ref();
-        if let Some(loaded) = load_records(&self.group, &self.answers, connection, &records, until).await {
+        if let Some(loaded) =
+            load_records(&self.group, &self.answers, connection, &records, Codecs::GRPC, until).await
+        {
             return self.convert(remaining, loaded);
         }
         debug!(topic = %self.topic, left = remaining.len(), "no memory for the remaining messages of an answer");

@@ -3,6 +3,7 @@
 //! Every call is independent of earlier calls: clients may switch brokers at any time.
 //!
 //! - `service`: the gRPC service. `auth`: authentication and authorization in front of it.
+//! - `classic`: the remoting protocol of older clients, on the same catalog, forwarder and users.
 //! - `forward`: runs calls on the leader of their broker group.
 //! - Calls: `send`, `receive`, `pull`, `acknowledge`, `change_visibility`, `dead_letter`, `end_transaction`, `recall`,
 //!   `offsets`, `route`, `heartbeat`, `telemetry`.
@@ -20,7 +21,9 @@ mod auto_renewal;
 pub(crate) mod caller;
 mod catalog;
 mod change_visibility;
+pub(crate) mod classic;
 mod clients;
+pub(crate) mod compression;
 mod dead_letter;
 mod delivery_stream;
 mod end_transaction;
@@ -96,6 +99,9 @@ struct Inner {
     producers: Producers,
     round_robin: RoundRobin,
     filters: Filters,
+    /// `None` when clients need no credentials.
+    authorizer: Option<Arc<Authorizer>>,
+    classic: classic::SharedState,
     budget: Budget,
     stop: CancellationToken,
 }
@@ -128,6 +134,8 @@ impl ClientApi {
                 producers: Producers::default(),
                 round_robin: RoundRobin::default(),
                 filters: Filters::default(),
+                authorizer: config.auth.clone().map(|auth| Arc::new(Authorizer::new(auth, group.clone()))),
+                classic: classic::SharedState::default(),
                 budget,
                 group,
                 config,
@@ -165,8 +173,7 @@ impl ClientApi {
 
     /// The service for the client port.
     pub fn for_clients(&self) -> MessagingServiceServer<AuthorizingService> {
-        let auth = self.inner.config.auth.clone();
-        let authorizer = auth.map(|auth| Arc::new(Authorizer::new(auth, self.inner.group.clone())));
+        let authorizer = self.inner.authorizer.clone();
         let service = ClientService::new(self.clone(), Origin::Client);
         let max_bytes = MAX_CALL_BYTES.min(self.inner.budget.requests.largest());
         limited(MessagingServiceServer::new(AuthorizingService::new(service, authorizer)))

@@ -7,6 +7,10 @@ use mainstay_proto::rocketmq::{Code, Resource};
 
 use super::refusal::{Checked, Refusal};
 
+pub(crate) fn resource(name: &str) -> Resource {
+    Resource { resource_namespace: String::new(), name: name.to_owned() }
+}
+
 /// The name with its namespace, not validated. Empty if the resource is missing.
 pub(crate) fn full_name(resource: Option<&Resource>) -> Cow<'_, str> {
     match resource {

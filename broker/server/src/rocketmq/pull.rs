@@ -16,6 +16,7 @@ use tonic::{Response, Streaming};
 
 use super::ClientApi;
 use super::caller::{Caller, Dialect};
+use super::compression::Codecs;
 use super::filter::MessageFilter;
 use super::forward::{CallError, LeaderCall, LocalError, PeerClient};
 use super::message::stored_message;
@@ -170,7 +171,8 @@ impl ClientApi {
         let records: Vec<_> = located.iter().map(|(_, record)| *record).collect();
         let (answers, connection) = (&self.inner.budget.answers, call.caller.connection.as_ref());
         let until = lookup_end(call.poll_end);
-        let loaded = load_records(&self.inner.group, answers, connection, &records, until).await;
+        let loaded =
+            load_records(&self.inner.group, answers, connection, &records, Codecs::GRPC, until).await;
         let (loaded, mut reservation) = loaded.ok_or_else(no_memory)?;
         let (mut bytes, host) = (0, self.store_host());
         for ((offset, _), loaded) in located.iter().zip(loaded) {
@@ -226,7 +228,7 @@ impl QueueUpdates {
     }
 }
 
-fn accepts(filter: &MessageFilter, message: &Publish) -> bool {
+pub(super) fn accepts(filter: &MessageFilter, message: &Publish) -> bool {
     match filter {
         MessageFilter::Sql(expression) => matches_filter(expression, message),
         MessageFilter::Tags(Filter::Tags(tags)) => message.tag.as_ref().is_some_and(|tag| tags.contains(tag)),

@@ -144,7 +144,7 @@ impl ClientApi {
 
     /// Waits for messages. A broker group that leaves gets no new ones, so its polls end early: a simple consumer reads
     /// nothing from the other groups meanwhile.
-    async fn poll(
+    pub(super) async fn poll(
         &self,
         receive: Receive,
         filter: MessageFilter,
@@ -186,6 +186,7 @@ impl ClientApi {
         let topic = self.inner.catalog.topic(topic_resource, lookup_end).await?;
         let group = self.inner.catalog.group(request.group.as_ref(), &topic, lookup_end).await?.name;
         let topic = topic.name;
+        self.inner.classic.receivers.note(&group, poll_end);
         let receive = Receive {
             group: group.clone(),
             topic: topic.clone(),

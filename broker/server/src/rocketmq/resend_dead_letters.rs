@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 use super::ClientApi;
 use super::caller::{Caller, Dialect};
 use super::forward::CallError;
+use super::names::resource;
 use super::refusal::{Checked, Refusal};
 use super::route::broker_name;
 use super::times::wire_duration;
@@ -330,10 +331,6 @@ fn next_step(refused: &HashMap<String, String>, id: &str, elapsed: Duration) -> 
 /// A new caller for each call, because its deadline starts now.
 fn caller() -> Caller {
     Caller::on_behalf_of(CLIENT_ID)
-}
-
-fn resource(name: &str) -> Resource {
-    Resource { resource_namespace: String::new(), name: name.to_owned() }
 }
 
 fn to_refusal(failure: CallError) -> Refusal {

@@ -160,7 +160,10 @@ mod tests {
 
     fn alone() -> Config {
         let local: SocketAddr = "127.0.0.1:8081".parse().unwrap();
-        Config::single(PathBuf::from("/nowhere"), Listen { client: local, internal: local, http: local })
+        Config::single(
+            PathBuf::from("/nowhere"),
+            Listen { client: local, classic: None, internal: local, http: local },
+        )
     }
 
     fn cluster(groups: u32) -> Config {

@@ -139,6 +139,17 @@ impl ClientApi {
 
     /// Sends messages again that were stored before, all of one topic. Returns one status for each, in order.
     pub(crate) async fn send_stored(&self, messages: Vec<Publish>) -> Vec<Status> {
+        let mut statuses = Vec::with_capacity(messages.len());
+        for run in messages.chunk_by(|a, b| a.classic.is_some() == b.classic.is_some()) {
+            match run[0].classic {
+                Some(_) => statuses.extend(self.send_stored_classic(run).await),
+                None => statuses.extend(self.send_stored_grpc(run.to_vec()).await),
+            }
+        }
+        statuses
+    }
+
+    async fn send_stored_grpc(&self, messages: Vec<Publish>) -> Vec<Status> {
         let caller = Caller::on_behalf_of(RESEND_CLIENT_ID);
         let request = SendMessageRequest { messages: messages.into_iter().map(sent_message).collect() };
         let response = match self.send(&caller, &request).await {
@@ -383,7 +394,7 @@ fn common_topic(messages: &[Message]) -> Checked<Option<&Resource>> {
     Ok(first.topic.as_ref())
 }
 
-fn now() -> Timestamp {
+pub(super) fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -86,8 +86,8 @@ impl ClientApi {
         let mut checks = Vec::with_capacity(due.len());
         let mut due = due.into_iter().peekable();
         while due.peek().is_some() {
-            let (questions, unreadable) = self.questions(topic, &mut due).await;
-            checks.extend(unreadable.into_iter().map(|transaction| Check { transaction, asked: false }));
+            let (questions, done) = self.questions(topic, &mut due).await;
+            checks.extend(done);
             let asked = self.ask_all_brokers(topic, &questions).await;
             checks.extend(
                 questions
@@ -99,18 +99,23 @@ impl ClientApi {
         checks
     }
 
-    /// Loads the first half messages of `due`. The second list contains those that cannot be read.
+    /// Loads the first half messages of `due`. The second list contains those that cannot be read, and those
+    /// of classic producers, which are asked here.
     async fn questions(
         &self,
         topic: &TopicName,
         due: &mut impl Iterator<Item = HalfMessage>,
-    ) -> (Vec<(TransactionId, TransactionCheck)>, Vec<TransactionId>) {
-        let (mut questions, mut unreadable, mut bytes) = (Vec::new(), Vec::new(), 0);
+    ) -> (Vec<(TransactionId, TransactionCheck)>, Vec<Check>) {
+        let (mut questions, mut done, mut bytes) = (Vec::new(), Vec::new(), 0);
         let store_host = self.store_host();
         let resource = Resource { resource_namespace: String::new(), name: topic.to_string() };
         for HalfMessage { record, transaction, .. } in due {
-            let loaded = self.inner.group.load_within(&[record], MAX_BODY_BYTES, usize::MAX).await.pop();
+            let loaded =
+                self.inner.group.load_within(&[record], MAX_BODY_BYTES, usize::MAX, |_| ()).await.pop();
             match loaded {
+                Some(Ok(stored)) if stored.publish.classic.is_some() => {
+                    done.push(Check { transaction, asked: self.check_classic_transaction(stored).await });
+                }
                 Some(Ok(stored)) if stored.publish.topic == *topic => {
                     bytes += stored.publish.body.len();
                     let position = (stored.publish.queue, QueueOffset(0));
@@ -120,13 +125,13 @@ impl ClientApi {
                         TransactionCheck { transaction_id: transaction.to_string(), message },
                     ));
                 }
-                _ => unreadable.push(transaction),
+                _ => done.push(Check { transaction, asked: false }),
             }
             if bytes >= MAX_BODY_BYTES {
                 break;
             }
         }
-        (questions, unreadable)
+        (questions, done)
     }
 
     /// Asks producers of this broker first, then those of other brokers. Returns for each half message whether a

@@ -7,6 +7,7 @@
 mod administrator;
 mod bootstrap;
 mod certificates;
+mod classic;
 mod client;
 mod config;
 mod disk;

@@ -197,6 +197,7 @@ impl Recorder {
             message_id,
             keys: vec!["key".to_owned()],
             properties: vec![("a".to_owned(), "1".to_owned())],
+            classic: None,
             trace_context: Some("00-1-2-01".to_owned()),
             born_at: Timestamp(5),
             born_host: "here".to_owned(),

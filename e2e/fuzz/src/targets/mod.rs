@@ -1,6 +1,7 @@
 //! The list of all targets.
 
 mod broker;
+mod classic;
 mod consensus;
 mod files;
 mod fix_checksums;
@@ -45,6 +46,9 @@ pub const ALL: &[Target] = targets! {
     "client_api", "calls of clients", broker::client_api, broker::client_api_seeds;
     "telemetry", "the Telemetry stream of a client", broker::telemetry, broker::telemetry_seeds;
     "internal_port", "calls of operator, administrators and replicas", broker::internal, broker::internal_seeds;
+    "classic_frame", "a frame of the classic protocol", classic::frame, classic::frame_seeds;
+    "classic_body", "batches, messages, ids and JSON in classic frames", classic::body, classic::body_seeds;
+    "classic_api", "requests of classic clients", broker::classic_api, broker::classic_api_seeds;
 };
 
 /// Finds a target by name.

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstay_consensus::Moment;
+use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::Expression;
-use mainstay_messaging::{Command, Delivery, Filter, Outcome, Publish, Receive};
+use mainstay_messaging::{Command, Delivery, Filter, GroupName, Outcome, Publish, QueueOffset, Receive};
 use mainstay_record::RecordId;
 use mainstay_replica::{
     Clock, Input as ReplicaInput, Poll, PropertyFilter, Proposal, ProposeError, ReceiveError, read_message,
@@ -12,7 +14,9 @@ use mainstay_replica::{
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
 use super::{Broker, Context, Effect};
-use crate::wire::{ReceivedMessage, Reply, Request, RequestId};
+use crate::plan::{Fault, Plan};
+
+use crate::wire::{Call, PullResult, ReceivedMessage, Reply, Request, RequestId};
 
 /// How long a client waits for a proposal.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,10 +50,19 @@ fn answered<T>(waiting: &mut Vec<(RequestId, Receiver<T>)>) -> Vec<(RequestId, O
 }
 
 impl Broker {
-    pub(super) fn request(&mut self, request: Request, context: &Context<'_>) {
-        let Request { id, command, wait, .. } = request;
+    pub(super) fn request(&mut self, request: Request, context: &mut Context<'_>) {
+        let Request { id, call, wait, .. } = request;
+        let command = match call {
+            Call::Command(command) => command,
+            Call::Pull(group, queue) => {
+                return context
+                    .effects
+                    .push(Effect::Reply { request: id, reply: self.pull(&group, &queue, context.now) });
+            }
+        };
         if let Command::Receive(mut receive) = command {
-            let property_filter = if context.plan.sql_filters { take_sql_filter(&mut receive) } else { None };
+            let property_filter =
+                if context.plan.sql_filters { take_sql_filter(&mut receive, context.plan) } else { None };
             let (reply, answer) = oneshot::channel();
             let deadline = self.host.instant() + Duration::from_micros(wait);
             self.client_requests.polls.push((id, answer));
@@ -58,6 +71,31 @@ impl Broker {
             let answer = self.propose(command, TIMEOUT);
             self.client_requests.proposals.push((id, answer));
         }
+    }
+
+    fn pull(&self, group: &GroupName, queue: &TopicQueue, now: Moment) -> Reply {
+        let view = self.reader.view.borrow();
+        let Some(state) =
+            self.state().filter(|_| view.serving && self.view(now).is_some_and(|core| core.serving))
+        else {
+            return Reply::NotServing { leader: view.leader.as_ref().map(|leader| leader.node) };
+        };
+        let from = state.committed_offset(group.as_str(), queue).unwrap_or(QueueOffset(0));
+        let Some((group, pulled)) =
+            state.classic_groups().get(group).zip(state.pull(queue, from, &Filter::All, 8))
+        else {
+            return Reply::Pulled(None);
+        };
+        let Some(messages) = pulled.messages.iter().map(|queued| self.message(queued.record)).collect()
+        else {
+            self.send(ReplicaInput::LogUnreadable);
+            return Reply::Unknown("the log cannot be read");
+        };
+        Reply::Pulled(Some(PullResult {
+            members: group.members.keys().cloned().collect(),
+            messages,
+            next: pulled.next,
+        }))
     }
 
     pub(super) fn propose(&self, command: Command, timeout: Duration) -> PendingOutcomes {
@@ -132,9 +170,16 @@ impl Broker {
 
 /// Turns a tag filter into an SQL expression for the same messages. As in a real broker, the receive then accepts all
 /// messages, and the replica evaluates the expression.
-fn take_sql_filter(receive: &mut Receive) -> Option<PropertyFilter> {
-    let Filter::Tags(tags) = &receive.filter else { return None };
-    let expression = Expression::parse(&format!("TAGS IN ('{}')", tags.join("', '")));
+///
+/// An SQL filter accepts every message that cannot be read at that moment. So in plans with such faults, the consumers
+/// that want everything get one instead.
+fn take_sql_filter(receive: &mut Receive, plan: &Plan) -> Option<PropertyFilter> {
+    let reads_fail = plan.faults.iter().any(|fault| matches!(fault, Fault::FailedRead | Fault::Damage));
+    let expression = match &receive.filter {
+        Filter::All if reads_fail => Expression::parse("unknown IS NULL"),
+        Filter::Tags(tags) if !reads_fail => Expression::parse(&format!("TAGS IN ('{}')", tags.join("', '"))),
+        _ => return None,
+    };
     let expression = expression.unwrap_or_else(|error| panic!("{error}"));
     receive.filter = Filter::All;
     Some(PropertyFilter::new(Arc::new(expression), receive.max))

@@ -197,7 +197,7 @@ impl Consumer {
             Some(Reply::NotServing { .. }) => Outcome::Failed("not here".to_owned()),
             Some(Reply::Done(outcome)) => Outcome::Failed(format!("{outcome:?}")),
             Some(Reply::Unknown(why)) => Outcome::Unknown((*why).to_owned()),
-            None => Outcome::Unknown("not answered".to_owned()),
+            Some(Reply::Pulled(_)) | None => Outcome::Unknown("not answered".to_owned()),
         };
         // Only an answer shows that there are no messages. Brokers refuse receives while their disks are full.
         if matches!(reply, Some(Reply::NotServing { .. } | Reply::Unknown(_)) | None) {
@@ -280,7 +280,7 @@ impl Consumer {
                 self.current = Some(Operation::Acknowledging { tries: tries + 1, command });
                 return;
             }
-            Some(Reply::NotServing { .. } | Reply::Unknown(_)) | None => {
+            Some(Reply::NotServing { .. } | Reply::Unknown(_) | Reply::Pulled(_)) | None => {
                 Outcome::Unknown("not answered".to_owned())
             }
         };
@@ -319,7 +319,7 @@ impl Consumer {
             Some(Reply::Done(Applied::Changed(Ok(_)))) => Outcome::Ok(()),
             Some(Reply::Done(outcome)) => Outcome::Failed(format!("{outcome:?}")),
             Some(Reply::NotServing { .. }) => Outcome::Failed("not here".to_owned()),
-            Some(Reply::Messages { .. } | Reply::Unknown(_)) | None => {
+            Some(Reply::Messages { .. } | Reply::Unknown(_) | Reply::Pulled(_)) | None => {
                 Outcome::Unknown("not answered".to_owned())
             }
         };

@@ -81,6 +81,7 @@ pub(super) fn create(
         message_id: format!("M-{id}"),
         keys: Vec::new(),
         properties: Vec::new(),
+        classic: None,
         trace_context: None,
         born_at: Timestamp(context.now / MILLI),
         born_host: "simulation".to_owned(),

@@ -1,6 +1,7 @@
 //! Simulated clients. They send and receive like real ones, and record a history for the checker.
 
 mod admin;
+mod classic;
 mod consumer;
 mod groups;
 mod message;
@@ -12,6 +13,7 @@ use mainstay_checker::{History, Moment};
 use mainstay_messaging::{Command, GroupName, TopicName, TransactionId};
 
 pub(crate) use self::admin::Admin;
+pub(crate) use self::classic::ClassicClient;
 pub(crate) use self::consumer::Consumer;
 pub(crate) use self::groups::{Subscribed, groups, subscriptions};
 pub(crate) use self::producer::Producer;
@@ -19,7 +21,7 @@ use crate::broker::Directory;
 use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::time::{MILLI, SECOND, Time};
-use crate::wire::{Reply, RequestId};
+use crate::wire::{Call, Reply, RequestId};
 
 /// How long a client waits for a reply.
 const TIMEOUT: Time = 4 * SECOND;
@@ -44,7 +46,7 @@ pub(crate) enum Effect {
     Send {
         node: usize,
         request: RequestId,
-        command: Box<Command>,
+        call: Box<Call>,
         wait: Time,
     },
     /// Asks for [`Input::Timeout`], unless the request is answered before.
@@ -81,12 +83,16 @@ struct Connection {
 
 impl Connection {
     fn send(&mut self, command: Command, wait: Time, context: &mut Context<'_>) {
+        self.call(Call::Command(command), wait, context);
+    }
+
+    fn call(&mut self, call: Call, wait: Time, context: &mut Context<'_>) {
         *context.next_request += 1;
         let request = RequestId(*context.next_request);
         self.pending = Some(request);
         self.node %= context.nodes;
-        let command = Box::new(command);
-        context.effects.push(Effect::Send { node: self.node, request, command, wait });
+        let call = Box::new(call);
+        context.effects.push(Effect::Send { node: self.node, request, call, wait });
         context.effects.push(Effect::Timeout { request, after: TIMEOUT + wait });
     }
 
@@ -141,6 +147,7 @@ fn millis(time: u64) -> Duration {
 #[derive(Debug)]
 pub(crate) enum Client {
     Admin(Admin),
+    Classic(Box<ClassicClient>),
     Producer(Box<Producer>),
     Consumer(Box<Consumer>),
 }
@@ -149,6 +156,7 @@ impl Client {
     pub(crate) fn take(&mut self, input: Input, context: &mut Context<'_>) {
         match self {
             Self::Admin(admin) => admin.take(input, context),
+            Self::Classic(client) => client.take(input, context),
             Self::Producer(producer) => producer.take(input, context),
             Self::Consumer(consumer) => consumer.take(input, context),
         }
@@ -156,7 +164,7 @@ impl Client {
 
     pub(crate) fn history(&self) -> Option<&History> {
         match self {
-            Self::Admin(_) => None,
+            Self::Admin(_) | Self::Classic(_) => None,
             Self::Producer(producer) => Some(&producer.history),
             Self::Consumer(consumer) => Some(&consumer.history),
         }

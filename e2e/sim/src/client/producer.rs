@@ -129,7 +129,7 @@ impl Producer {
             }
             Some(Reply::NotServing { .. }) => self.finish(Err("no broker accepts it".to_owned()), context),
             Some(Reply::Messages { .. }) => self.retry(context),
-            Some(Reply::Unknown(_)) | None => {
+            Some(Reply::Unknown(_) | Reply::Pulled(_)) | None => {
                 current.tries += 1;
                 if current.tries < MAX_TRIES {
                     return self.retry(context);

@@ -71,6 +71,8 @@ pub struct Statistics {
     pub refused_for_space: u64,
     /// Groups that filled their limited disks, and had space again at the end.
     pub space_recoveries: u64,
+    /// Messages that classic consumers sent back.
+    pub classic_retries: u64,
 }
 
 impl Statistics {
@@ -117,6 +119,7 @@ impl Statistics {
         self.limited_disks += other.limited_disks;
         self.refused_for_space += other.refused_for_space;
         self.space_recoveries += other.space_recoveries;
+        self.classic_retries += other.classic_retries;
     }
 
     /// Counts redeliveries in the history of a consumer.

@@ -44,6 +44,7 @@ impl Plan {
             topics: vec![TopicKind::Normal; rng.pick(&[1, 2])],
             max_attempts: 17,
             sql_filters: false,
+            classic_clients: 0,
             producer_gap: rng.pick(&[20, 60, 200, 600]) * MILLI,
             body_factor: rng.pick(&[1, 1, 4, 8]),
             invisible_ms: rng.pick(&[1000, 2000, 5000]),
@@ -117,10 +118,7 @@ impl Plan {
                     plan.faults.extend(all_faults);
                 }
             }
-            // An SQL filter accepts every message that cannot be read at that moment.
-            let unreadable = [Fault::FailedRead, Fault::Damage];
-            plan.sql_filters =
-                separate.chance(500) && !plan.faults.iter().any(|fault| unreadable.contains(fault));
+            plan.sql_filters = separate.chance(500);
             plan.draw_membership_changes(&mut separate);
             if separate.chance(150) {
                 plan.add_group();
@@ -129,6 +127,7 @@ impl Plan {
                 plan.faults.push(Fault::ChangeMode);
             }
             plan.draw_operations(&mut separate);
+            plan.draw_classic_clients(&mut separate);
         }
         match bug {
             Some(Bug::KeepDeletedTopics) => plan.add_group(),
@@ -213,6 +212,17 @@ impl Plan {
         }
     }
 
+    /// Adds classic clients to some plans that keep all unconsumed messages. Their retries are delayed messages, which
+    /// need correct clocks and disk space.
+    fn draw_classic_clients(&mut self, rng: &mut Rng) {
+        let keeps_messages = self.retention.max_age_ms.is_none() && self.disk_capacity.is_none();
+        let fits =
+            self.groups == 1 && self.upgraded_at == Some(0) && !self.faults.contains(&Fault::ClockJump);
+        if fits && keeps_messages && rng.chance(600) {
+            self.classic_clients = 3;
+        }
+    }
+
     /// Whether the group survives its faults in the other modes as well. They have a write quorum of a majority. A
     /// group in mode Async that has lost a volume may need the operator to promote a replica, which no other mode
     /// allows. The mode of two replicas never changes.
@@ -238,8 +248,7 @@ impl Plan {
     /// Delayed messages and dead letters enter their queues long after they were written. With such small segments, a
     /// few of them would keep most of the log until they are consumed. So these plans have none.
     fn limit_disks(&mut self, rng: &mut Rng) {
-        let fits = matches!(self.kind, Kind::Raft | Kind::Sync) && !self.topics.contains(&TopicKind::Delay);
-        if fits && rng.chance(800) {
+        if !self.topics.contains(&TopicKind::Delay) && rng.chance(800) {
             // New messages are accepted again when three segments are free. The newest segment and the snapshots take
             // the space of three or four more.
             self.disk_capacity = Some(rng.between(10, 14) * self.segment_bytes);

@@ -111,6 +111,7 @@ pub(crate) struct Plan {
     pub(crate) max_attempts: u32,
     /// Consumer groups with a tag filter express it in SQL.
     pub(crate) sql_filters: bool,
+    pub(crate) classic_clients: usize,
     pub(crate) producer_gap: Time,
     /// A factor for the length of message bodies.
     pub(crate) body_factor: u64,
@@ -177,6 +178,7 @@ impl Plan {
             topics: vec![TopicKind::Normal],
             max_attempts: 17,
             sql_filters: false,
+            classic_clients: 0,
             producer_gap: rng.pick(&[20, 60]) * MILLI,
             body_factor: 1,
             invisible_ms: 1000,

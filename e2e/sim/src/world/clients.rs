@@ -5,7 +5,8 @@ use mainstay_messaging::TransactionId;
 use mainstay_record::GroupId;
 
 use crate::client::{
-    Admin, Client, Consumer, Context, Effect, Input, Producer, Subscribed, groups, subscriptions,
+    Admin, ClassicClient, Client, Consumer, Context, Effect, Input, Producer, Subscribed, groups,
+    subscriptions,
 };
 use crate::network::Endpoint;
 use crate::time::MILLI;
@@ -36,6 +37,10 @@ impl World {
                 self.clients.push(Client::Consumer(Box::new(consumer)));
             }
         }
+        self.clients.extend(
+            (0..self.plan.classic_clients)
+                .map(|number| Client::Classic(Box::new(ClassicClient::new(number)))),
+        );
         for client in 0..self.clients.len() {
             let after = self.rng.between(0, 500 * MILLI);
             self.after(after, SimEvent::ClientWake { client });
@@ -51,7 +56,7 @@ impl World {
     pub(super) fn check_transaction(&mut self, node: usize, message_id: String, transaction: TransactionId) {
         let asked = self.clients.iter().position(|client| match client {
             Client::Producer(producer) => producer.has_sent(&message_id),
-            Client::Admin(_) | Client::Consumer(_) => false,
+            Client::Admin(_) | Client::Classic(_) | Client::Consumer(_) => false,
         });
         let Some(client) = asked else { return };
         if let Some(delay) = self.network.call(endpoint(node), Endpoint::Client(client), &mut self.rng) {
@@ -78,8 +83,8 @@ impl World {
                 Effect::Timeout { request, after } => {
                     self.after(after, SimEvent::ClientTimeout { client, request });
                 }
-                Effect::Send { node, request, command, wait } => {
-                    let asked = Request { id: request, client, command: *command, wait };
+                Effect::Send { node, request, call, wait } => {
+                    let asked = Request { id: request, client, call: *call, wait };
                     self.send_request(client, node, asked);
                 }
             }

@@ -4,6 +4,7 @@
 //! same run, event by event.
 
 mod brokers;
+mod classic;
 mod clients;
 mod data_loss;
 mod faults;

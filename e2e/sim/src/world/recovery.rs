@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Runs until `done` returns true, or until `end`. Returns false only at `end`; a violation counts as done.
-    async fn until(&mut self, end: Time, done: impl Fn(&Self) -> bool) -> bool {
+    pub(super) async fn until(&mut self, end: Time, done: impl Fn(&Self) -> bool) -> bool {
         loop {
             if self.oracle.violation.is_some() || done(self) {
                 return true;
@@ -225,7 +225,7 @@ impl World {
         (0..self.plan.topics.len()).all(|topic| {
             self.clients.iter().any(|client| match client {
                 Client::Producer(producer) => producer.acknowledged_after_faults(topic),
-                Client::Admin(_) | Client::Consumer(_) => false,
+                Client::Admin(_) | Client::Classic(_) | Client::Consumer(_) => false,
             })
         })
     }
@@ -248,13 +248,13 @@ impl World {
             match client {
                 Client::Producer(producer) => producer.stopped = true,
                 Client::Admin(admin) => admin.stopped = true,
-                Client::Consumer(_) => {}
+                Client::Classic(_) | Client::Consumer(_) => {}
             }
         }
         let idle = |world: &Self| {
             world.clients.iter().all(|client| match client {
                 Client::Producer(producer) => producer.is_idle(),
-                Client::Admin(_) | Client::Consumer(_) => true,
+                Client::Admin(_) | Client::Classic(_) | Client::Consumer(_) => true,
             })
         };
         if !self.until(self.now + WRITABLE_TIMEOUT, idle).await {
@@ -272,6 +272,7 @@ impl World {
     /// Waits until all delayed messages are released and all consumers have drained their topics. Consumers of dead
     /// letters are last.
     async fn drain(&mut self) {
+        self.drain_classic_clients().await;
         let pending = |leader: &Broker| leader.state().is_none_or(|state| state.delayed_count() > 0);
         let released = |world: &Self| world.leader().is_some_and(|(_, leader)| !pending(leader));
         let were_set = self.machines.iter().any(|machine| machine.clock.was_set);
@@ -294,7 +295,7 @@ impl World {
                     Client::Consumer(consumer) => {
                         consumer.reads_dead_letters() != dead_letters || consumer.is_drained()
                     }
-                    Client::Admin(_) | Client::Producer(_) => true,
+                    Client::Admin(_) | Client::Classic(_) | Client::Producer(_) => true,
                 })
             };
             if !self.until(now + DRAIN_TIMEOUT, drained).await {

@@ -65,6 +65,7 @@ fn check_coverage(statistics: &Statistics, count: u64) {
     );
     assert!(statistics.dead_letters > count && statistics.deduplicated > 0, "{statistics:?}");
     assert!(statistics.fifo_redeliveries > 0 && statistics.metadata_syncs > 0, "{statistics:?}");
+    assert!(statistics.classic_retries > 0, "{statistics:?}");
     assert!(
         statistics.limited_disks > 0 && statistics.refused_for_space > 0 && statistics.space_recoveries > 0,
         "{statistics:?}"

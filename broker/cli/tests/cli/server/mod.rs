@@ -37,8 +37,10 @@ impl Server {
     pub(crate) async fn start_with(change: impl FnOnce(&mut Config)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let mut config =
-            Config::single(folder.path().join("data"), Listen { client: any, internal: any, http: any });
+        let mut config = Config::single(
+            folder.path().join("data"),
+            Listen { client: any, classic: None, internal: any, http: any },
+        );
         config.storage.segment_bytes = 16 << 20;
         change(&mut config);
         let ports = Ports::bind(&config).await.unwrap();

@@ -103,7 +103,7 @@ impl FifoCursor {
                 let counted = counts && !planted(Fault::AttemptNotCounted);
                 // A delivery that was never sent to a consumer does not count, so the attempt may be 0 here.
                 let attempt = lease.attempt.saturating_add(counted.into()).max(1);
-                *lease = receive.context.lease(attempt);
+                *lease = receive.context.lease_after(*lease, attempt);
                 receive.deliver(offset, message, attempt);
                 return Redelivery::Delivered;
             }
@@ -202,7 +202,7 @@ impl FifoCursor {
                 return;
             }
             if let Some(message) = index.get(offset) {
-                self.change(index, offset, lease, context.lease(lease.attempt));
+                self.change(index, offset, lease, context.lease_after(lease, lease.attempt));
                 receive.deliver(offset, message, lease.attempt);
             }
         }

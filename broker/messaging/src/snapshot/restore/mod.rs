@@ -146,6 +146,7 @@ impl Builder {
             (item::USER, Section::Features | Section::Users) => self.user(input),
             (item::GROUP, Section::Features | Section::Users | Section::Groups) => self.group(input),
             (item::AUTO_CREATED, Section::Groups) => self.auto_created(),
+            (item::CLASSIC, Section::Groups) => self.classic_group(input),
             (item::TOPIC, at) if at > Section::Start && at <= Section::Subscriptions => self.topic(input),
             (item::TAG, Section::Tags) => self.in_topic("tag", |topic| topic.tag(input)),
             (item::FREE_TAG, Section::Tags) => self.in_topic("tag", TopicBuilder::free_tag),
@@ -228,6 +229,14 @@ impl Builder {
         Ok(())
     }
 
+    fn classic_group(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        const ITEM: &str = "classic consumers";
+        let name = self.last_group.clone().filter(|name| !self.state.classic.contains_key(name));
+        let group = read(ITEM, input, crate::classic::codec::group)?;
+        self.state.classic.insert(name.ok_or(SnapshotError::Misplaced { item: ITEM })?, group.into());
+        Ok(())
+    }
+
     fn auto_created(&mut self) -> Result<(), SnapshotError> {
         let group = self.last_group.as_ref().and_then(|name| self.state.groups.get_mut(name));
         let group = group.filter(|group| !group.auto_created);
@@ -299,7 +308,7 @@ const fn name_of(kind: u8) -> Option<&'static str> {
         item::HEADER => Some("header"),
         item::FEATURES => Some("feature level"),
         item::USER => Some("user"),
-        item::GROUP | item::AUTO_CREATED => Some("consumer group"),
+        item::GROUP | item::AUTO_CREATED | item::CLASSIC => Some("consumer group"),
         item::TOPIC => Some("topic"),
         item::TAG | item::FREE_TAG => Some("tag"),
         item::QUEUE => Some("queue"),

@@ -87,7 +87,7 @@ fn is_duplicate(found: &PublishedMessage, trace: &MessageTrace, earlier: &Traced
     let exists = |message_status: &MessageStatus| {
         message_status.pending.is_some() || !message_status.entries.is_empty()
     };
-    if exists(trace.message_status()) {
+    if exists(trace.message_status()) || found.publish.classic.is_some() {
         return false;
     }
     let queued_at_once = |found: &PublishedMessage, trace: &MessageTrace| {

@@ -132,6 +132,24 @@ impl Authorizer {
         act(&user, header.signed_date(date.as_bytes()))
     }
 
+    /// The user with this access key, if `is_signed_by` accepts the user's secret.
+    pub(super) fn signer(
+        &self,
+        access_key: &str,
+        is_signed_by: impl FnOnce(&str) -> bool,
+    ) -> Option<UserName> {
+        let (state, admin) = (self.group.metadata(), self.admin());
+        let user = find(&state, admin.as_deref(), access_key);
+        let is_genuine = is_signed_by(user.map_or_else(|| DUMMY_SECRET.expose(), |(_, secret)| secret));
+        user.filter(|_| is_genuine).map(|(user, _)| user.user.clone())
+    }
+
+    /// Whether the user still exists, and has rights that `suffice`.
+    pub(super) fn allows(&self, user: &UserName, suffice: impl FnOnce(&Rights) -> bool) -> bool {
+        find(&self.group.metadata(), self.admin().as_deref(), user.as_str())
+            .is_some_and(|(user, _)| suffice(user.rights))
+    }
+
     fn admin(&self) -> Option<Arc<Administrator>> {
         self.admin.as_ref().and_then(CurrentAdministrator::now)
     }

@@ -89,7 +89,7 @@ fn group_of_one(id: u32, member: &str, addresses: Addresses) -> BrokerGroup {
 
 fn single(data: &TempDir) -> Config {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let listen = Listen { client: any, internal: any, http: any };
+    let listen = Listen { client: any, classic: Some(any), internal: any, http: any };
     let mut config = Config::single(data.path().join("data"), listen);
     // Small files start faster, because each file is written in full when it is created.
     config.storage.segment_bytes = 16 << 20;
@@ -107,6 +107,10 @@ async fn run(config: Config, ports: Ports, data: TempDir) -> Server {
 impl Server {
     pub(crate) fn client_port(&self) -> u16 {
         self.addresses.client.port()
+    }
+
+    pub(crate) fn classic(&self) -> SocketAddr {
+        self.addresses.classic.unwrap()
     }
 
     /// The address for the command line and other brokers.

@@ -146,7 +146,7 @@ impl Group {
             "cluster = \"test\"\ngroup = 0\nmember = \"{}\"\ndata = \"/data\"\n\
              [replication]\n{}\n[flush]\n{}\n[storage]\nsegment_bytes = \"1MiB\"\n{}\n\
              [listen]\nclient = \"127.0.0.1:0\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
-             [internal]\n{}\n\
+             classic = \"127.0.0.1:0\"\n[internal]\n{}\n\
              [[groups]]\nid = 0\naddress = \"127.0.0.1:1\"\nmembers = [{}]\n",
             self.nodes[index].name,
             self.plan.replication,
@@ -301,6 +301,7 @@ pub(crate) fn publish(topic: &str, body: &str) -> Command {
         message_id: body.to_owned(),
         keys: Vec::new(),
         properties: Vec::new(),
+        classic: None,
         trace_context: None,
         born_at: Timestamp(0),
         born_host: String::new(),

@@ -31,6 +31,7 @@ static PANICS: AtomicU64 = AtomicU64::new(0);
 pub(super) struct TestBroker {
     broker: Broker,
     pub(super) client: Channel,
+    pub(super) classic: SocketAddr,
     pub(super) internal: Channel,
     inputs: u32,
     /// Dropped last.
@@ -47,12 +48,14 @@ impl TestBroker {
             .build()
             .expect("a runtime");
         let any: SocketAddr = ([127, 0, 0, 1], 0).into();
-        let mut config =
-            Config::single(PathBuf::from("/data"), Listen { client: any, internal: any, http: any });
+        let mut config = Config::single(
+            PathBuf::from("/data"),
+            Listen { client: any, classic: Some(any), internal: any, http: any },
+        );
         config.storage.segment_bytes = 4 << 20;
         config.topics.queues = 2;
         change(&mut config);
-        let (broker, client, internal) = runtime.block_on(async {
+        let (broker, client, classic, internal) = runtime.block_on(async {
             let ports = Ports::bind(&config).await.expect("ports");
             let addresses = ports.addresses().expect("addresses");
             let fs = Arc::new(MemFileSystem::new(1));
@@ -60,9 +63,9 @@ impl TestBroker {
             let to = |address| {
                 Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy()
             };
-            (broker, to(addresses.client), to(addresses.internal))
+            (broker, to(addresses.client), addresses.classic.expect("a classic port"), to(addresses.internal))
         });
-        let instance = Self { runtime, broker, client, internal, inputs: 0 };
+        let instance = Self { runtime, broker, client, classic, internal, inputs: 0 };
         assert!(instance.serves(TIMEOUT), "the broker does not serve");
         instance
     }

@@ -1,0 +1,112 @@
+//! Reads queues by offset. Nothing here changes the state.
+
+use std::ops::Range;
+
+use mainstay_record::{RecordId, Timestamp};
+
+use super::TopicQueue;
+use crate::consumers::cursor::Cursor;
+use crate::queues::index::QueueIndex;
+use crate::{Filter, GroupName, QueueOffset, ReceiptHandle, State, TopicName};
+
+/// One pull looks at no more messages, because the replica waits for it.
+const MAX_SCANNED: u64 = 4096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueuedMessage {
+    pub offset: QueueOffset,
+    /// The record that holds the body.
+    pub record: RecordId,
+    /// When the message was added to the queue.
+    pub stored_at: Timestamp,
+}
+
+/// The result of [`State::pull`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pulled {
+    /// The offsets that the queue has.
+    pub range: Range<QueueOffset>,
+    /// Includes all messages with an unlisted tag.
+    pub messages: Vec<QueuedMessage>,
+    /// The offset after the last message that was looked at. For a pull outside of the queue, its nearer end.
+    pub next: QueueOffset,
+}
+
+impl State {
+    /// Up to `max` messages from offset `from` that may match the filter. `None` if the queue does not exist.
+    pub fn pull(&self, queue: &TopicQueue, from: QueueOffset, filter: &Filter, max: usize) -> Option<Pulled> {
+        let topic = self.topics.get(&queue.topic)?;
+        let index = topic.queues.get(queue.id.0 as usize)?;
+        let range = QueueOffset(index.start())..QueueOffset(index.end());
+        let (mut next, mut messages) = (from.clamp(range.start, range.end), Vec::new());
+        let tags = topic.tags.resolve(filter);
+        while range.contains(&from)
+            && messages.len() < max
+            && next.0 - from.0 < MAX_SCANNED
+            && let Some(message) = index.get(next.0)
+        {
+            if tags.may_match(message.tag) {
+                messages.push(QueuedMessage {
+                    offset: next,
+                    record: message.body,
+                    stored_at: message.stored_at,
+                });
+            }
+            next.0 += 1;
+        }
+        Some(Pulled { range, messages, next })
+    }
+
+    /// When the message at this offset was added to its queue.
+    pub fn queued_at(&self, queue: &TopicQueue, offset: QueueOffset) -> Option<Timestamp> {
+        Some(self.index_of(queue)?.get(offset.0)?.stored_at)
+    }
+
+    /// The offset of the message whose body is in `record`.
+    pub fn offset_of(&self, queue: &TopicQueue, record: RecordId) -> Option<QueueOffset> {
+        self.index_of(queue)?.offsets_of(record).first().copied().map(QueueOffset)
+    }
+
+    /// The receipt handle of the latest delivery of a message in flight.
+    pub fn receipt_handle(
+        &self,
+        group: &str,
+        queue: &TopicQueue,
+        offset: QueueOffset,
+    ) -> Option<ReceiptHandle> {
+        let (_, cursor) = self.cursor_in(group, queue)?;
+        Some(ReceiptHandle {
+            broker_group: self.broker_group,
+            queue: queue.id,
+            topic: self.topic(queue.topic.as_str())?.revision,
+            group: self.group(group)?.revision,
+            offset,
+            token: cursor.leases().get(&offset.0)?.token,
+        })
+    }
+
+    /// How many messages each topic has ever had in its queues.
+    pub fn stored_counts(&self) -> impl Iterator<Item = (TopicName, u64)> {
+        self.topics.iter().map(|(name, topic)| (name.clone(), topic.queues.iter().map(QueueIndex::end).sum()))
+    }
+
+    /// The sum of the offsets of each consumer group.
+    pub fn consumed_counts(&self) -> impl Iterator<Item = (GroupName, u64)> {
+        let mut sums = foldhash::HashMap::default();
+        for (group, subscription) in self.topics.values().flat_map(|topic| &topic.subscriptions) {
+            *sums.entry(*group).or_insert(0) += subscription.cursors().iter().map(Cursor::next).sum::<u64>();
+        }
+        self.groups
+            .iter()
+            .filter_map(move |(name, state)| Some((name.clone(), *sums.get(&state.group.revision)?)))
+    }
+
+    fn index_of(&self, queue: &TopicQueue) -> Option<&QueueIndex> {
+        self.topics.get(&queue.topic)?.queues.get(queue.id.0 as usize)
+    }
+
+    pub(super) fn cursor_in(&self, group: &str, queue: &TopicQueue) -> Option<(&QueueIndex, &Cursor)> {
+        let subscription = self.topics.get(&queue.topic)?.subscriptions.get(&self.group(group)?.revision)?;
+        Some((self.index_of(queue)?, subscription.cursor(queue.id.0)?))
+    }
+}

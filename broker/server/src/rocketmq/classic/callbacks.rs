@@ -1,0 +1,117 @@
+//! Requests from the broker to clients, whichever replica they are connected to.
+//!
+//! A client has a connection to every broker group that it uses, so each group calls only through its own replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use mainstay_messaging::{Action, Resource};
+use mainstay_proto::control::{Audience, ClientCall, ClientCallResult};
+use mainstay_remoting::{Frame, response};
+use rand::seq::SliceRandom;
+use tokio::time::timeout;
+
+use super::exchange::{Failure, refuse};
+use super::session::ANSWER_TIMEOUT;
+use super::session::{Identity, Session};
+use crate::peers::clients;
+use crate::rocketmq::ClientApi;
+
+/// How long another broker may take to pass on a one-way request.
+const ONE_WAY_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) fn client_call(audience: Audience, name: &str, frame: Option<&Frame>) -> ClientCall {
+    ClientCall {
+        audience: audience.into(),
+        name: name.to_owned(),
+        frame: frame.map(Frame::encode).unwrap_or_default(),
+        publisher_of: String::new(),
+    }
+}
+
+impl ClientApi {
+    /// Calls clients on all replicas. Returns their descriptions.
+    pub(super) async fn call_all(&self, call: ClientCall) -> Vec<String> {
+        let (own, others) =
+            tokio::join!(self.call_own(&call), self.call_others(&call, ONE_WAY_TIMEOUT).collect::<Vec<_>>());
+        others.into_iter().chain([own]).flat_map(|result| result.clients).collect()
+    }
+
+    /// Calls a client of this broker, or else those of the other replicas. Returns the first encoded response, which is
+    /// empty for a one-way request.
+    pub(super) async fn call_any(&self, call: ClientCall) -> Option<Bytes> {
+        let limit = if call.audience() == Audience::Client { ANSWER_TIMEOUT } else { ONE_WAY_TIMEOUT };
+        let (mut result, mut others) = (self.call_own(&call).await, self.call_others(&call, limit));
+        while result.clients.is_empty() {
+            result = others.next().await?;
+        }
+        Some(result.frame)
+    }
+
+    /// Sends a request to the client with this id, and returns its response.
+    pub(super) async fn ask_client(&self, client: &str, frame: &Frame) -> Result<Frame, Failure> {
+        let answer = self.call_any(client_call(Audience::Client, client, Some(frame))).await;
+        let failed = |what| refuse(response::SYSTEM_ERROR, format!("client '{client}' {what}"));
+        Frame::decode(&answer.ok_or_else(|| failed("is not online"))?)
+            .map_err(|_| failed("did not answer in time"))
+    }
+
+    fn call_others(
+        &self,
+        call: &ClientCall,
+        limit: Duration,
+    ) -> FuturesUnordered<impl Future<Output = ClientCallResult> + use<>> {
+        let (config, addresses) = (&self.inner.config, self.inner.cluster.addresses());
+        let members = addresses.group(config.group).into_iter().flat_map(|group| &group.members);
+        let channels = members
+            .filter(|member| member.name != config.member)
+            .filter_map(|member| self.inner.cluster.member(&member.name));
+        let ask = |channel| {
+            let call = call.clone();
+            async move {
+                let answer = timeout(limit, clients::classic(channel).call_clients(call)).await;
+                answer.ok().and_then(Result::ok).map(tonic::Response::into_inner).unwrap_or_default()
+            }
+        };
+        channels.map(ask).collect()
+    }
+
+    /// Calls clients that are connected to this broker.
+    pub(super) async fn call_own(&self, call: &ClientCall) -> ClientCallResult {
+        let mut sessions = self.inner.classic.sessions.matching(|identity| self.is_called(identity, call));
+        sessions.shuffle(&mut rand::rng());
+        let description = |session: &Arc<Session>| session.identity.lock().description.clone();
+        let mut result = ClientCallResult::default();
+        let Ok(frame) = Frame::decode(&call.frame) else {
+            return ClientCallResult { clients: sessions.iter().map(description).collect(), ..result };
+        };
+        let share = self.inner.budget.answers.of(call.frame.len()).share();
+        for session in sessions {
+            let Ok(memory) = timeout(ONE_WAY_TIMEOUT, share.reserve(call.frame.len())).await else { break };
+            let Some(answer) = session.call(frame.clone(), memory) else { continue };
+            result.clients.push(description(&session));
+            if let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, answer).await {
+                result.frame = answer.encode();
+            }
+            if call.audience() != Audience::Consumers {
+                break;
+            }
+        }
+        result
+    }
+
+    fn is_called(&self, identity: &Identity, call: &ClientCall) -> bool {
+        let topic = Resource::Topic(&call.publisher_of);
+        match call.audience() {
+            Audience::Consumers => identity.consumer_groups.contains_key(&call.name),
+            Audience::Client => identity.client == call.name,
+            Audience::Producer => identity.producer_groups.get(&call.name).is_some_and(|user| {
+                call.publisher_of.is_empty()
+                    || self.allows(user.as_ref(), |rights| rights.allow(Action::Publish, topic))
+            }),
+        }
+    }
+}

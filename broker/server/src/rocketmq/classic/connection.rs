@@ -1,0 +1,211 @@
+//! One task for each connection. It reads frames, runs their requests side by side, and writes all responses that are
+//! ready at once.
+//!
+//! Invariant: a frame has memory from the budget before it is read. A request that was read completely is carried out
+//! even if the client disconnects, because one-way senders do not wait.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use mainstay_remoting::{Frame, FrameKind, response};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected;
+use tracing::{debug, warn};
+
+use super::ClassicApi;
+use super::dispatch;
+use super::exchange::{Ends, Failure, Request, Response, refuse};
+use super::session::Outgoing;
+use super::session::Session;
+use crate::listen::Connection;
+use crate::memory::Reservation;
+
+const BUFFER_BYTES: usize = 32 << 10;
+/// Memory of a request besides its frame, in bytes.
+const REQUEST_OVERHEAD: usize = 3 << 10;
+/// Unanswered requests of one connection, without held pulls. Further ones stay in the socket.
+const MAX_IN_FLIGHT: usize = 256;
+/// Clients send a heartbeat every 30 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The time in which a client has to send or take so many bytes. They hold memory that others may wait for.
+fn transfer_timeout(bytes: usize) -> Duration {
+    Duration::from_secs(10) + Duration::from_micros(2 * bytes as u64)
+}
+
+/// What a request holds until its response is written.
+#[derive(Debug)]
+pub(super) struct Admission {
+    pub(super) _memory: Reservation,
+    pub(super) _slot: Option<OwnedSemaphorePermit>,
+}
+
+struct Incoming {
+    frame: Frame,
+    bytes: usize,
+    admission: Admission,
+}
+
+type Socket = BufReader<ReadHalf<Connection>>;
+
+impl ClassicApi {
+    /// Serves a client until it disconnects or this broker stops.
+    pub(crate) async fn serve(self, connection: Connection) {
+        let (peer, Ok(local)) = (connection.connect_info(), connection.local_addr()) else { return };
+        let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+        let ends = Ends { client: canonical(peer.address), broker: canonical(local) };
+        let (session, outgoing) = Session::new(ends, peer.connection());
+        let (reader, writer) = tokio::io::split(connection);
+        let done = CancellationToken::new();
+        let reading = async {
+            let ended = self.run_requests(&session, BufReader::with_capacity(BUFFER_BYTES, reader)).await;
+            done.cancel();
+            if let Err(error) = ended
+                && error.kind() == io::ErrorKind::InvalidData
+            {
+                warn!(client = %ends.client, %error, "closing a classic connection after an invalid frame");
+            }
+        };
+        let writing = async {
+            // After other errors, the socket may still have requests to read.
+            if write_frames(writer, outgoing, &done)
+                .await
+                .is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)
+            {
+                warn!(client = %ends.client, "closing a classic connection that does not read");
+                session.connection.close();
+            }
+        };
+        tokio::join!(biased; reading, writing);
+        self.inner.classic.sessions.remove(ends);
+        if !self.inner.stop.is_cancelled() {
+            Box::pin(self.disconnected(&session)).await;
+        }
+    }
+
+    async fn run_requests(&self, session: &Arc<Session>, socket: Socket) -> io::Result<()> {
+        let slots = &Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let frames = futures::stream::unfold(socket, |mut socket| async move {
+            Some((self.read_frame(&mut socket, slots).await, socket))
+        });
+        let closing = CancellationToken::new();
+        let mut running = FuturesUnordered::new();
+        // The block drops a frame that is half read, with its claim to memory.
+        let ended = {
+            let (mut frames, mut stopped) = (pin!(frames), pin!(self.inner.stop.cancelled()));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(incoming) = frames.next() => match incoming {
+                        Ok(incoming) => running.push(self.run_request(session, incoming, &closing)),
+                        Err(error) => break Err(error),
+                    },
+                    Some(()) = running.next() => {}
+                    () = &mut stopped => break Ok(()),
+                }
+            }
+        };
+        closing.cancel();
+        running.count().await;
+        ended
+    }
+
+    async fn read_frame(&self, socket: &mut Socket, slots: &Arc<Semaphore>) -> io::Result<Incoming> {
+        let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        let mut start = [0; 8];
+        timeout(IDLE_TIMEOUT, socket.read_exact(&mut start)).await??;
+        let length = start.len() + Frame::remaining_length(start).map_err(invalid)?;
+        let slot = Arc::clone(slots).acquire_owned().await.ok();
+        let bytes = length + REQUEST_OVERHEAD;
+        let memory = self.inner.budget.requests.of(bytes).reserve(bytes).await;
+        let mut frame = vec![0; length];
+        frame[..start.len()].copy_from_slice(&start);
+        timeout(transfer_timeout(length), socket.read_exact(&mut frame[start.len()..])).await??;
+        Ok(Incoming {
+            frame: Frame::decode(&frame.into()).map_err(invalid)?,
+            bytes,
+            admission: Admission { _memory: memory, _slot: slot },
+        })
+    }
+
+    async fn run_request(&self, session: &Arc<Session>, incoming: Incoming, closing: &CancellationToken) {
+        let Incoming { frame, bytes, mut admission } = incoming;
+        if frame.kind == FrameKind::Response {
+            return session.answered(frame);
+        }
+        let mut request = Request {
+            connection: Some(session.connection.clone()),
+            ..Request::new(frame, session.ends, None)
+        };
+        let handled = if !dispatch::may_be_held(request.code) {
+            self.handle(&mut request, session).await
+        } else if let Some(memory) = self.inner.budget.polls.try_reserve(bytes) {
+            admission = Admission { _memory: memory, _slot: None };
+            let Some(handled) = closing.run_until_cancelled(self.handle(&mut request, session)).boxed().await
+            else {
+                return;
+            };
+            handled
+        } else {
+            Err(refuse(response::SYSTEM_BUSY, "the broker's memory for held pulls is used up"))
+        };
+        let Response { frame, mut memory } = handled.unwrap_or_else(Failure::response);
+        if !frame.remark.is_empty() {
+            debug!(client = %session.ends.client, request = request.code, code = frame.code, frame.remark, "classic request refused");
+        }
+        if !dispatch::is_answered(&request, &frame) {
+            return;
+        }
+        if memory.is_none() && frame.body.len() > REQUEST_OVERHEAD {
+            memory = Some(self.reserve_answer(frame.body.len(), &request).boxed().await);
+        }
+        session.send(Outgoing {
+            response: Response { frame: frame.answering(&request), memory },
+            _admission: admission,
+        });
+    }
+}
+
+/// Ends when `done` is cancelled and everything is written.
+async fn write_frames(
+    mut socket: WriteHalf<Connection>,
+    mut outgoing: mpsc::UnboundedReceiver<Outgoing>,
+    done: &CancellationToken,
+) -> io::Result<()> {
+    let (mut ready, mut buffer, mut done) = (Vec::new(), Vec::new(), pin!(done.cancelled()));
+    loop {
+        tokio::select! {
+            biased;
+            1.. = outgoing.recv_many(&mut ready, MAX_IN_FLIGHT) => {}
+            () = &mut done => return Ok(()),
+        }
+        for next in ready.drain(..) {
+            let frame = &next.response.frame;
+            frame.encode_head(&mut buffer);
+            if buffer.len() + frame.body.len() <= BUFFER_BYTES {
+                buffer.extend_from_slice(&frame.body);
+            } else {
+                flush(&mut socket, &mut buffer, &frame.body).await?;
+            }
+        }
+        flush(&mut socket, &mut buffer, &[]).await?;
+    }
+}
+
+async fn flush(socket: &mut WriteHalf<Connection>, buffer: &mut Vec<u8>, body: &[u8]) -> io::Result<()> {
+    let writing = async {
+        socket.write_all_buf(&mut bytes::Buf::chain(&buffer[..], body)).await?;
+        socket.flush().await
+    };
+    timeout(transfer_timeout(body.len()), writing).await??;
+    buffer.clear();
+    Ok(())
+}

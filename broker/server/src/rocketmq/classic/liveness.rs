@@ -1,0 +1,119 @@
+//! Which consumers are alive, as far as this leader knows. None of this is in the log: a new leader gives every member
+//! the full time for its next heartbeat.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use mainstay_messaging::GroupName;
+use mainstay_messaging::classic::{ClassicGroup, GroupChange};
+use mainstay_remoting::response;
+use parking_lot::Mutex;
+use tracing::info;
+
+use super::ClassicApi;
+use super::exchange::TIMEOUT;
+use super::exchange::{Ends, Failure, refuse};
+
+/// RocketMQ's limit, which is four heartbeats.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(120);
+/// A gRPC consumer counts as alive for this long after the end of its poll.
+const RECEIVER_TIMEOUT: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Duration::from_secs(10);
+
+type MemberId = (GroupName, String);
+
+/// The last heartbeat of each member, and the connection that it came by.
+#[derive(Debug, Default)]
+pub(super) struct Heartbeats(Mutex<HashMap<MemberId, (Instant, Option<Ends>)>>);
+
+impl Heartbeats {
+    pub(super) fn note(&self, group: GroupName, client: String, ends: Ends) {
+        self.0.lock().insert((group, client), (Instant::now(), Some(ends)));
+    }
+
+    pub(super) fn came_by_other(&self, group: &GroupName, client: &str, ends: Ends) -> bool {
+        self.0
+            .lock()
+            .get(&(group.clone(), client.to_owned()))
+            .is_some_and(|(_, last)| last.is_some_and(|last| last != ends))
+    }
+
+    /// The members that have been silent for too long. Forgets all clients that are not among `members`.
+    fn expired(&self, members: impl Iterator<Item = MemberId>, now: Instant) -> Vec<MemberId> {
+        let mut known = self.0.lock();
+        let mut before = std::mem::take(&mut *known);
+        known.extend(members.map(|id| before.remove_entry(&id).unwrap_or((id, (now, None)))));
+        known.iter().filter(|(_, (at, _))| *at + MEMBER_TIMEOUT <= now).map(|(id, _)| id.clone()).collect()
+    }
+}
+
+/// Until when each consumer group has gRPC consumers.
+#[derive(Debug, Default)]
+pub(in crate::rocketmq) struct Receivers(Mutex<foldhash::HashMap<GroupName, Instant>>);
+
+impl Receivers {
+    pub(in crate::rocketmq) fn note(&self, group: &GroupName, poll_end: Instant) {
+        let until = poll_end + RECEIVER_TIMEOUT;
+        self.0.lock().entry(group.clone()).and_modify(|known| *known = until.max(*known)).or_insert(until);
+    }
+}
+
+impl ClassicApi {
+    /// Refuses classic consumers while gRPC consumers have the group.
+    pub(super) fn require_classic_style(
+        &self,
+        group: &GroupName,
+        known: &ClassicGroup,
+    ) -> Result<(), Failure> {
+        let has_receivers =
+            self.inner.classic.receivers.0.lock().get(group).is_some_and(|until| *until > Instant::now());
+        if !has_receivers || known.is_clustering() {
+            return Ok(());
+        }
+        let why = format!(
+            "consumer group '{group}' is in use by gRPC consumers: stop them first, or use another group"
+        );
+        Err(refuse(response::NO_PERMISSION, why))
+    }
+
+    pub(super) async fn run_periodic_work(self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let now = Instant::now();
+            self.inner.classic.receivers.0.lock().retain(|_, until| *until > now);
+            self.sample_rates().await;
+            let groups = self.read(|state| state.classic_groups().clone()).await.unwrap_or_default();
+            let members = groups
+                .iter()
+                .flat_map(|(name, group)| group.members.keys().map(|client| (name.clone(), client.clone())));
+            for (group, client) in self.inner.classic.heartbeats.expired(members, now) {
+                info!(%group, client, "removing a classic consumer without heartbeats");
+                if self
+                    .change_group(&group, GroupChange::Leave { client }, Instant::now() + TIMEOUT)
+                    .await
+                    .is_err()
+                {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_expires_after_a_full_timeout_under_one_leader() {
+        let (heartbeats, start) = (Heartbeats::default(), Instant::now());
+        let id = (GroupName::new("g").unwrap(), "client".to_owned());
+        let expired = |seconds| {
+            heartbeats.expired([id.clone()].into_iter(), start + Duration::from_secs(seconds)).len()
+        };
+        assert_eq!([0, 119, 120].map(expired), [0, 0, 1]);
+        // A follower has no members to watch.
+        heartbeats.expired(std::iter::empty(), start);
+        assert_eq!([500, 619, 620].map(expired), [0, 0, 1]);
+    }
+}

@@ -1,0 +1,205 @@
+//! The members of consumer groups: they join with a heartbeat, and leave when they say so or disconnect.
+//!
+//! Invariant: the list by which members divide the queues comes from the log of the metadata group, whichever broker is
+//! asked. Each other broker group records its members as well, for their filters.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use mainstay_messaging::classic::{ClassicGroup, Expression, GroupChange, Member, MessageModel, Selector};
+use mainstay_messaging::{Action, GroupName, Outcome, Resource};
+use mainstay_proto::control::Audience;
+use mainstay_record::GroupId;
+use mainstay_remoting::{Frame, body, request, response};
+use serde_json::json;
+use tracing::warn;
+
+use super::ClassicApi;
+use super::callbacks::client_call;
+use super::exchange::{Failure, Handled, Request, ok, ok_json, refuse};
+use super::names::client_id;
+use super::session::describe;
+use super::session::{Identity, Session};
+
+/// Marks a leave that the broker sends for a closed connection.
+const DISCONNECTED: &str = "disconnected";
+
+/// On the broker that holds the connection.
+impl ClassicApi {
+    pub(super) async fn register(&self, request: &Request, session: &Arc<Session>) -> Handled {
+        let heartbeat: body::Heartbeat = body::decode(&request.body)?;
+        let client = client_id(&heartbeat.client_id)?;
+        let consumers = heartbeat.consumer_data_set.unwrap_or_default();
+        let permitted = consumers
+            .iter()
+            .map(|consumer| consumer.group_name.clone())
+            .filter(|group| self.require(request, Action::Subscribe, Resource::Group(group)).is_ok());
+        let producers = heartbeat.producer_data_set.into_iter().flatten().map(|producer| producer.group_name);
+        let with_user = |group| (group, request.user.clone());
+        self.identify(session, request, |identity| {
+            identity.client = client;
+            identity.consumer_groups = permitted.map(with_user).collect();
+            identity.producer_groups = producers.map(with_user).collect();
+        })?;
+        if consumers.is_empty() { Ok(ok().into()) } else { self.relay_to_registries(request).await }
+    }
+
+    pub(super) async fn unregister(&self, request: &Request, session: &Session) -> Handled {
+        if let Some(group) = request.fields.get("producerGroup") {
+            session.identity.lock().producer_groups.remove(group);
+        }
+        let Some(group) = request.fields.get("consumerGroup") else { return Ok(ok().into()) };
+        session.identity.lock().consumer_groups.remove(group);
+        self.relay_to_registries(request).await
+    }
+
+    /// Lets the consumers of a closed connection leave. If that fails, they expire later.
+    pub(super) async fn disconnected(&self, session: &Session) {
+        let Identity { client, consumer_groups, .. } = std::mem::take(&mut *session.identity.lock());
+        for (group, user) in consumer_groups {
+            let frame = Frame::new(request::UNREGISTER_CLIENT)
+                .with("clientID", &client)
+                .with("consumerGroup", group)
+                .with(DISCONNECTED, true);
+            let _ = self.relay_to_registries(&Request::new(frame, session.ends, user)).await;
+        }
+    }
+
+    /// Runs a request in the metadata group and in this broker's group. The metadata group comes first, because the
+    /// second one tells its clients to ask for the new list.
+    pub(super) async fn relay_to_registries(&self, request: &Request) -> Handled {
+        let first = self.relay(GroupId::METADATA, request).await;
+        if self.inner.config.group == GroupId::METADATA {
+            return first;
+        }
+        let second = self
+            .relay(self.inner.config.group, &Request { received: Instant::now(), ..request.clone() })
+            .await;
+        if first.as_ref().is_ok_and(|first| first.frame.code == response::SUCCESS) { second } else { first }
+    }
+}
+
+/// On the leader.
+impl ClassicApi {
+    /// A consumer that is refused does not keep the other consumers of its process from joining.
+    pub(super) async fn join(&self, request: &Request) -> Handled {
+        let heartbeat: body::Heartbeat = body::decode(&request.body)?;
+        let mut joined = Ok(());
+        for consumer in heartbeat.consumer_data_set.unwrap_or_default() {
+            joined = joined.and(self.join_group(request, client_id(&heartbeat.client_id)?, consumer).await);
+        }
+        joined.map(|()| ok().into())
+    }
+
+    async fn join_group(
+        &self,
+        request: &Request,
+        client: String,
+        consumer: body::Consumer,
+    ) -> Result<(), Failure> {
+        let group = self.group(request, &consumer.group_name).await?.name;
+        let (member, known) = (member(request, &client, consumer), self.classic_group(&group).await?);
+        if member.model == MessageModel::Clustering {
+            self.require_classic_style(&group, &known)?;
+        }
+        if known.members.get(&client) != Some(&member) {
+            if !known.members.contains_key(&client)
+                && known.members.values().any(|other| subscribes_differently(other, &member))
+            {
+                warn!(%group, client, "members of a consumer group subscribe differently: each skips messages that another wants");
+            }
+            self.change_group(
+                &group,
+                GroupChange::Join { client: client.clone(), member },
+                request.deadline(),
+            )
+            .await?;
+        }
+        self.inner.classic.heartbeats.note(group, client, request.ends);
+        Ok(())
+    }
+
+    pub(super) async fn leave(&self, request: &Request) -> Handled {
+        let name = request.fields.text("consumerGroup")?;
+        self.require(request, Action::Subscribe, Resource::Group(name))?;
+        let (group, client): (GroupName, _) =
+            (request.fields.required("consumerGroup")?, client_id(request.fields.text("clientID")?)?);
+        let has_reconnected = request.fields.is_true(DISCONNECTED)
+            && self.inner.classic.heartbeats.came_by_other(&group, &client, request.ends);
+        if !has_reconnected && self.classic_group(&group).await?.members.contains_key(&client) {
+            self.change_group(&group, GroupChange::Leave { client }, request.deadline()).await?;
+        }
+        Ok(ok().into())
+    }
+
+    pub(super) async fn consumer_list(&self, request: &Request) -> Handled {
+        let group = self.consumer_group(request).await?;
+        let known = self.classic_group(&group).await?;
+        // After an error, clients keep their queues.
+        if known.members.is_empty() {
+            return Err(refuse(response::SYSTEM_ERROR, format!("no consumer for this group, {group}")));
+        }
+        Ok(ok_json(json!({ "consumerIdList": known.members.keys().collect::<Vec<_>>() })))
+    }
+
+    pub(super) async fn classic_group(&self, group: &GroupName) -> Result<Arc<ClassicGroup>, Failure> {
+        let group = group.clone();
+        self.read(move |state| state.classic_groups().get(&group).cloned().unwrap_or_default()).await
+    }
+
+    /// Writes a change, and tells the members if they have to rebalance. One that misses this rebalances within 20 s.
+    pub(super) async fn change_group(
+        &self,
+        group: &GroupName,
+        change: GroupChange,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        if self.propose(change.of(group), deadline).await?
+            == (Outcome::ClassicGroupChanged { rebalance: true })
+        {
+            let notice = Frame::one_way(request::NOTIFY_CONSUMER_IDS_CHANGED).with("consumerGroup", group);
+            let (api, call) =
+                (self.api.clone(), client_call(Audience::Consumers, group.as_str(), Some(&notice)));
+            tokio::spawn(async move { api.call_all(call).await });
+        }
+        Ok(())
+    }
+}
+
+fn member(request: &Request, client: &str, consumer: body::Consumer) -> Member {
+    let model =
+        if consumer.is_broadcasting() { MessageModel::Broadcasting } else { MessageModel::Clustering };
+    let mut description = describe(request, client);
+    // The port differs between the client's connections, and each difference would be written to the log.
+    description["clientAddr"] = json!(SocketAddr::new(request.ends.client.ip(), 0));
+    description["consumeType"] = consumer.consume_type.into();
+    description["consumeFromWhere"] = consumer.consume_from_where.into();
+    let subscription = |given: body::Subscription| {
+        let expression = expression(&given.expression_type, &given.sub_string);
+        Some((
+            given.topic.parse().ok()?,
+            Selector { expression, version: given.sub_version.parse().unwrap_or(0) },
+        ))
+    };
+    Member {
+        model,
+        subscriptions: consumer
+            .subscription_data_set
+            .into_iter()
+            .flatten()
+            .filter_map(subscription)
+            .collect(),
+        description: description.to_string(),
+    }
+}
+
+pub(super) fn expression(kind: &str, text: &str) -> Expression {
+    if kind == "SQL92" { Expression::Sql(text.to_owned()) } else { Expression::Tags(text.to_owned()) }
+}
+
+fn subscribes_differently(a: &Member, b: &Member) -> bool {
+    let [of_a, of_b] = [a, b]
+        .map(|member| member.subscriptions.iter().map(|(topic, selector)| (topic, &selector.expression)));
+    a.model == MessageModel::Clustering && !of_a.eq(of_b)
+}

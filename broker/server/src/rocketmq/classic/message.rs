@@ -1,0 +1,295 @@
+//! Converts messages between the classic protocol and log records.
+//!
+//! Id, tag, keys and trace context become fields of the record, where gRPC consumers and filters find them. Properties
+//! of the application stay as they are.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mainstay_messaging::classic::log_offset;
+use mainstay_messaging::classic::{ClassicFields, QueuedMessage, TopicQueue, delay_of_level};
+use mainstay_messaging::{
+    Action, Encoding, MessageKind, Publish, QueueId, Resource, Topic, TopicKind, TopicName,
+};
+use mainstay_record::{RecordId, Timestamp};
+use mainstay_remoting::message::{DeliveredMessage, SentMessage, push_property};
+use mainstay_remoting::message::{properties, property};
+use mainstay_remoting::{Frame, response};
+
+use super::exchange::{Ends, Failure, Request, Response, refuse};
+use crate::host::StoredMessage;
+use crate::memory::AnswerReservation;
+use crate::rocketmq::ClientApi;
+use crate::rocketmq::compression::Codecs;
+use crate::rocketmq::limits::MAX_BODY_BYTES;
+use crate::rocketmq::message::MESSAGE_GROUP;
+use crate::rocketmq::message_loader::{COPIES_PER_MESSAGE, load_records};
+
+pub(super) const UNIQUE_KEY: &str = "UNIQ_KEY";
+pub(super) const PRODUCER_GROUP: &str = "PGROUP";
+const TAGS: &str = "TAGS";
+const KEYS: &str = "KEYS";
+const TRACE_CONTEXT: &str = "TRACE_CONTEXT";
+/// Consumers derive the topic for replies from it.
+const CLUSTER: &str = "CLUSTER";
+/// Not stored: instructions that must not apply again if a consumer resends the message, and additions to a delivery.
+const TRANSIENT: [&str; 12] = [
+    "DELAY",
+    "TIMER_DELAY_SEC",
+    "TIMER_DELAY_MS",
+    "TIMER_DELIVER_MS",
+    "TRAN_MSG",
+    "MIN_OFFSET",
+    "MAX_OFFSET",
+    "CONSUME_START_TIME",
+    "POP_CK",
+    "RECONSUME_TIME",
+    "MAX_RECONSUME_TIMES",
+    CLUSTER,
+];
+
+/// Leaves room for the properties that a retry adds.
+const MAX_PROPERTIES_BYTES: usize = 32_000;
+const MAX_ID_BYTES: usize = 128;
+const COMPRESSED: i32 = 1;
+const HALF: i32 = 4;
+const COMMITTED: i32 = 8;
+
+pub(super) fn illegal(why: impl ToString) -> Failure {
+    refuse(response::MESSAGE_ILLEGAL, why)
+}
+
+/// What the messages of one send have in common.
+pub(super) struct Envelope<'a> {
+    pub(super) topic: &'a Topic,
+    pub(super) queue: QueueId,
+    pub(super) sys_flag: i32,
+    pub(super) born_at: Timestamp,
+    pub(super) born_host: SocketAddr,
+    pub(super) reconsume_times: u32,
+    pub(super) now: Timestamp,
+    pub(super) max_delay: Duration,
+}
+
+impl Envelope<'_> {
+    pub(super) fn publish(&self, sent: SentMessage<'_>) -> Result<Publish, Failure> {
+        let max_properties =
+            if self.topic.name.is_derived() { i16::MAX as usize } else { MAX_PROPERTIES_BYTES };
+        at_most("the message body", sent.body.len(), MAX_BODY_BYTES)?;
+        at_most("the text of properties", sent.properties.len(), max_properties)?;
+        let mut publish = Publish {
+            topic: self.topic.name.clone(),
+            queue: self.queue,
+            kind: MessageKind::Normal,
+            tag: None,
+            message_id: String::new(),
+            keys: Vec::new(),
+            properties: Vec::new(),
+            trace_context: None,
+            born_at: self.born_at,
+            born_host: self.born_host.to_string(),
+            encoding: self.encoding()?,
+            classic: Some(ClassicFields { flag: sent.flag, reconsume_times: self.reconsume_times }),
+            body: sent.body,
+        };
+        let mut instructions = "";
+        for (name, value) in properties(sent.properties) {
+            match name {
+                UNIQUE_KEY => publish.message_id = value.to_owned(),
+                TAGS => publish.tag = Some(value.to_owned()),
+                KEYS => publish.keys = value.split(' ').map(str::to_owned).collect(),
+                TRACE_CONTEXT => publish.trace_context = Some(value.to_owned()),
+                _ if TRANSIENT.contains(&name) => instructions = sent.properties,
+                _ => publish.properties.push((name.to_owned(), value.to_owned())),
+            }
+        }
+        at_most(UNIQUE_KEY, publish.message_id.len(), MAX_ID_BYTES)?;
+        if publish.message_id.is_empty() {
+            publish.message_id = format!("{:032X}", rand::random::<u128>());
+        }
+        publish.kind = self.kind(instructions, &publish)?;
+        Ok(publish)
+    }
+
+    fn encoding(&self) -> Result<Encoding, Failure> {
+        match self.sys_flag >> 8 & 7 {
+            _ if self.sys_flag & COMPRESSED == 0 => Ok(Encoding::Identity),
+            0 | 3 => Ok(Encoding::Zlib),
+            1 => Ok(Encoding::Lz4),
+            2 => Ok(Encoding::Zstd),
+            other => Err(illegal(format!("sysFlag has the unknown compression {other}"))),
+        }
+    }
+
+    /// The type of a message, by the `instructions` among its properties and by its topic.
+    fn kind(&self, instructions: &str, publish: &Publish) -> Result<MessageKind, Failure> {
+        if property(instructions, "TRAN_MSG") == Some("true") && !self.topic.name.is_derived() {
+            let seconds = number(instructions, "CHECK_IMMUNITY_TIME_IN_SECONDS")?;
+            return Ok(MessageKind::Transaction {
+                check_after_ms: seconds.map(|seconds| 1000 * seconds.min(3600)),
+            });
+        }
+        if let Some(deliver_at) = self.deliver_at(instructions)? {
+            return Ok(MessageKind::Delay { deliver_at });
+        }
+        Ok(match (self.topic.kind, publish.property(MESSAGE_GROUP)) {
+            (TopicKind::Fifo | TopicKind::Mixed, Some(key)) => {
+                MessageKind::Fifo { message_group: key.to_owned() }
+            }
+            // The producer keeps the order by choosing a queue.
+            (TopicKind::Fifo, None) => MessageKind::Fifo { message_group: format!("queue-{}", self.queue.0) },
+            (TopicKind::Priority, _) => MessageKind::Priority { priority: self.queue.0 },
+            _ => MessageKind::Normal,
+        })
+    }
+
+    fn deliver_at(&self, instructions: &str) -> Result<Option<Timestamp>, Failure> {
+        let number = |name| number(instructions, name);
+        let delay = number("DELAY")?
+            .map(|level| delay_of_level(u32::try_from(level).unwrap_or(u32::MAX)))
+            .or(number("TIMER_DELAY_SEC")?.map(|seconds| seconds.saturating_mul(1000)))
+            .or(number("TIMER_DELAY_MS")?)
+            .or(number("TIMER_DELIVER_MS")?.map(|at| at.saturating_sub(self.now.0)));
+        let max = self.max_delay.as_millis();
+        match delay {
+            Some(delay) if u128::from(delay) > max => {
+                Err(illegal(format!("the delay is {delay} ms, at most {max} ms are allowed")))
+            }
+            delay => Ok(delay.map(|delay| self.now.plus_millis(delay))),
+        }
+    }
+}
+
+/// The value of a property, if it is positive.
+fn number(properties: &str, name: &str) -> Result<Option<u64>, Failure> {
+    let parsed = property(properties, name)
+        .map(str::parse::<i64>)
+        .transpose()
+        .map_err(|_| illegal(format!("property {name} is not a number")))?;
+    Ok(parsed.filter(|number| *number > 0).map(i64::unsigned_abs))
+}
+
+fn at_most(what: &str, bytes: usize, max: usize) -> Result<(), Failure> {
+    if bytes <= max {
+        Ok(())
+    } else {
+        Err(illegal(format!("{what} has {bytes} bytes, at most {max} are allowed")))
+    }
+}
+
+/// The body of a frame with messages.
+pub(super) struct MessageWriter<'a> {
+    cluster: &'a str,
+    store_host: SocketAddr,
+    properties: String,
+    pub(super) body: Vec<u8>,
+}
+
+impl MessageWriter<'_> {
+    /// Appends a message that was loaded for [`Codecs::CLASSIC`]. Without a `queue` it is a half message.
+    pub(super) fn push(&mut self, message: &Publish, queue: Option<&TopicQueue>, at: QueuedMessage) {
+        let topic = queue.map_or(&message.topic, |queue| &queue.topic);
+        self.set_properties(message, topic);
+        let ClassicFields { flag, reconsume_times } = message.classic.unwrap_or_default();
+        let transaction = match message.kind {
+            MessageKind::Transaction { .. } => queue.map_or(HALF, |_| COMMITTED),
+            _ => 0,
+        };
+        let delivered = DeliveredMessage {
+            queue: queue.map_or(message.queue, |queue| queue.id).0,
+            flag,
+            queue_offset: at.offset.0,
+            log_offset: log_offset(at.record),
+            sys_flag: transaction | if message.encoding == Encoding::Zlib { COMPRESSED } else { 0 },
+            born_at: message.born_at.0,
+            born_host: message.born_host.parse().unwrap_or(Ends::NONE.client),
+            stored_at: at.stored_at.0,
+            store_host: self.store_host,
+            reconsume_times,
+            body: &message.body,
+            topic: topic.as_str(),
+            properties: &self.properties,
+        };
+        delivered.encode(&mut self.body);
+    }
+
+    fn set_properties(&mut self, message: &Publish, topic: &TopicName) {
+        self.properties.clear();
+        let mut push = |name: &str, value: &str| push_property(&mut self.properties, name, value);
+        push(UNIQUE_KEY, &message.message_id);
+        push(TAGS, message.tag.as_deref().unwrap_or_default());
+        push(KEYS, &message.keys.join(" "));
+        push(TRACE_CONTEXT, message.trace_context.as_deref().unwrap_or_default());
+        message.properties.iter().for_each(|(name, value)| push(name, value));
+        if let (MessageKind::Fifo { message_group }, None) = (&message.kind, message.classic) {
+            push(MESSAGE_GROUP, message_group);
+        }
+        if *topic != message.topic {
+            push("RETRY_TOPIC", message.original_topic());
+        }
+        push(CLUSTER, self.cluster);
+    }
+
+    /// The response with these messages, which keeps only the memory that it needs.
+    pub(super) fn finish(self, frame: Frame, mut memory: AnswerReservation) -> Response {
+        memory.shrink(COPIES_PER_MESSAGE * self.body.len());
+        Response { frame: frame.with_body(self.body), memory: Some(memory) }
+    }
+}
+
+impl ClientApi {
+    pub(super) fn message_writer(&self, ends: Ends) -> MessageWriter<'_> {
+        MessageWriter {
+            cluster: &self.inner.config.cluster,
+            store_host: ends.broker,
+            properties: String::new(),
+            body: Vec::new(),
+        }
+    }
+
+    /// Loads the first of these records, at least one.
+    pub(super) async fn load(
+        &self,
+        request: &Request,
+        records: &[RecordId],
+        codecs: Codecs,
+    ) -> Result<(Vec<StoredMessage>, AnswerReservation), Failure> {
+        let loading = load_records(
+            &self.inner.group,
+            &self.inner.budget.answers,
+            request.connection.as_ref(),
+            records,
+            codecs,
+            request.deadline(),
+        );
+        let (loaded, memory) = Box::pin(loading)
+            .await
+            .ok_or_else(|| refuse(response::SYSTEM_BUSY, "the broker's memory for messages is in use"))?;
+        if let Some(Err(error)) = loaded.first() {
+            return Err(refuse(response::SYSTEM_ERROR, error));
+        }
+        Ok((loaded.into_iter().map_while(Result::ok).collect(), memory))
+    }
+
+    /// Loads the message in a record that a client has named, and checks the right to its topic.
+    pub(super) async fn load_named(
+        &self,
+        request: &Request,
+        record: RecordId,
+        action: Action,
+        codecs: Codecs,
+    ) -> Result<(StoredMessage, AnswerReservation), Failure> {
+        let applied = *self.inner.group.applied().borrow();
+        // Reading beyond the end of the log would look like a damaged log.
+        let missing =
+            || refuse(response::SYSTEM_ERROR, format!("no message has the offset {}", log_offset(record)));
+        if record.index > applied {
+            return Err(missing());
+        }
+        let (mut loaded, mut memory) = self.load(request, &[record], codecs).await?;
+        let stored = loaded.pop().ok_or_else(missing)?;
+        self.require(request, action, Resource::Topic(stored.publish.topic.as_str()))?;
+        memory.shrink(COPIES_PER_MESSAGE * stored.publish.body.len());
+        Ok((stored, memory))
+    }
+}

@@ -1,0 +1,82 @@
+//! The offsets of queues and of consumer groups. Consumers commit every few seconds; only changes reach the log.
+
+use std::ops::Range;
+
+use mainstay_messaging::classic::{GroupChange, TopicQueue};
+use mainstay_messaging::{GroupName, QueueOffset};
+use mainstay_record::Timestamp;
+use mainstay_remoting::{request, response};
+
+use super::ClassicApi;
+use super::exchange::{Failure, Handled, Request, ok, refuse};
+use super::names::topic_deleted;
+
+impl ClassicApi {
+    pub(super) async fn consumer_offset(&self, request: &Request) -> Handled {
+        let (group, queue) = (self.consumer_group(request).await?, self.queue(request).await?);
+        let may_assume = request.fields.get("setZeroIfNotFound") != Some("false");
+        let offset = self.read(move |state| {
+            // As in RocketMQ, a new group reads a queue from its beginning while that is still there.
+            let is_complete = |range: &Range<QueueOffset>| may_assume && range.contains(&QueueOffset(0));
+            let assumed = state
+                .queue_range(queue.topic.as_str(), queue.id)
+                .filter(is_complete)
+                .map(|range| range.start);
+            state.committed_offset(group.as_str(), &queue).or(assumed)
+        });
+        let offset = offset.await?.ok_or_else(|| {
+            refuse(response::QUERY_NOT_FOUND, "the consumer group has no offset in this queue")
+        })?;
+        Ok(ok().with("offset", offset.0).into())
+    }
+
+    pub(super) async fn update_consumer_offset(&self, request: &Request) -> Handled {
+        self.commit(request, &self.consumer_group(request).await?, &self.queue(request).await?).await?;
+        Ok(ok().into())
+    }
+
+    /// Commits the field `commitOffset`.
+    pub(super) async fn commit(
+        &self,
+        request: &Request,
+        group: &GroupName,
+        queue: &TopicQueue,
+    ) -> Result<(), Failure> {
+        let offset = QueueOffset(request.fields.required("commitOffset")?);
+        let (name, wanted) = (group.clone(), queue.clone());
+        if self.read(move |state| state.committed_offset(name.as_str(), &wanted)).await? == Some(offset) {
+            return Ok(());
+        }
+        self.require_classic_style(group, &*self.classic_group(group).await?)?;
+        self.propose(GroupChange::Commit { queue: queue.clone(), offset }.of(group), request.deadline())
+            .await?;
+        Ok(())
+    }
+
+    pub(super) async fn queue_position(&self, request: &Request) -> Handled {
+        let (queue, code) = (self.queue(request).await?, request.code);
+        let time = match code {
+            request::SEARCH_OFFSET_BY_TIMESTAMP => {
+                request.fields.required::<i64>("timestamp")?.max(0).unsigned_abs()
+            }
+            _ => 0,
+        };
+        let is_upper =
+            request.fields.get("boundaryType").is_some_and(|kind| kind.eq_ignore_ascii_case("UPPER"));
+        let frame = self.read(move |state| {
+            let range = state.queue_range(queue.topic.as_str(), queue.id)?;
+            let since = |time| state.offset_since(queue.topic.as_str(), queue.id, Timestamp(time));
+            Some(match code {
+                request::GET_MIN_OFFSET => ok().with("offset", range.start.0),
+                request::GET_MAX_OFFSET => ok().with("offset", range.end.0),
+                request::GET_EARLIEST_MSG_STORETIME => ok().with(
+                    "timestamp",
+                    state.queued_at(&queue, range.start).map_or(-1, |at| at.0.cast_signed()),
+                ),
+                _ if is_upper => ok().with("offset", since(time + 1)?.0.saturating_sub(1).max(range.start.0)),
+                _ => ok().with("offset", since(time)?.0),
+            })
+        });
+        Ok(frame.await?.ok_or_else(topic_deleted)?.into())
+    }
+}

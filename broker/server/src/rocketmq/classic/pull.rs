@@ -1,0 +1,183 @@
+//! Pulls: messages of one queue from an offset. At the end of the queue, the request is held until a message comes.
+//!
+//! Invariant: `nextBeginOffset` passes only messages that are in the response, or that the consumer's own filter
+//! rejects.
+
+use std::time::{Duration, Instant};
+
+use mainstay_messaging::classic::{ClassicGroup, Expression, Pulled, TopicQueue};
+use mainstay_messaging::{Action, Filter, GroupName, QueueOffset, Resource};
+use mainstay_remoting::{Frame, body, response};
+use tokio::time::timeout_at;
+
+use super::ClassicApi;
+use super::exchange::{Failure, Handled, Request, ok, refuse};
+use super::members::expression;
+use super::names::topic_deleted;
+use crate::rocketmq::compression::Codecs;
+use crate::rocketmq::filter::MessageFilter;
+use crate::rocketmq::pull::accepts;
+
+/// Bits of `sysFlag`.
+const COMMITS: i32 = 1;
+const MAY_BE_HELD: i32 = 2;
+const HAS_SUBSCRIPTION: i32 = 4;
+const CLASS_FILTER: i32 = 8;
+
+/// Messages in one response, as in RocketMQ.
+pub(super) const MAX_MESSAGES: usize = 32;
+
+impl ClassicApi {
+    pub(super) async fn pull(&self, request: &Request) -> Handled {
+        let (group, queue) = (self.consumer_group(request).await?, self.queue(request).await?);
+        let flags: i32 = request.fields.required("sysFlag")?;
+        let from = QueueOffset(request.fields.required::<i64>("queueOffset")?.max(0).unsigned_abs());
+        let max = request.fields.required::<usize>("maxMsgNums")?.clamp(1, MAX_MESSAGES);
+        let filter = Box::pin(self.begin_pull(request, &group, &queue, flags)).await?;
+        let pulled = loop {
+            let (wanted, tags) = (queue.clone(), tags_of(&filter));
+            let pulled = self
+                .read(move |state| state.pull(&wanted, from, &tags, max))
+                .await?
+                .ok_or_else(topic_deleted)?;
+            if from != pulled.range.end || flags & MAY_BE_HELD == 0 || Instant::now() >= request.hold_end() {
+                break pulled;
+            }
+            if self.inner.stop.is_cancelled() {
+                return Err(Failure::NotLeader);
+            }
+            let _ =
+                timeout_at(request.hold_end().into(), self.inner.group.hold_pull(queue.clone(), from)).await;
+        };
+        let code = match from {
+            _ if !pulled.messages.is_empty() => {
+                return Box::pin(self.deliver(request, &queue, &filter, pulled)).await;
+            }
+            from if pulled.range.contains(&from) => response::PULL_RETRY_IMMEDIATELY,
+            from if from == pulled.range.end => response::PULL_NOT_FOUND,
+            _ => response::PULL_OFFSET_MOVED,
+        };
+        Ok(pull_response(code, &pulled).into())
+    }
+
+    /// Commits the offset that comes with a pull, and finds its filter.
+    async fn begin_pull(
+        &self,
+        request: &Request,
+        group: &GroupName,
+        queue: &TopicQueue,
+        flags: i32,
+    ) -> Result<MessageFilter, Failure> {
+        if flags & CLASS_FILTER != 0 {
+            return Err(refuse(response::SUBSCRIPTION_PARSE_FAILED, "class filters are not supported"));
+        }
+        let known = self.classic_group(group).await?;
+        if known.members.is_empty() {
+            self.require_classic_style(group, &known)?;
+        }
+        self.inner.group.record_use(group.clone());
+        // A pull that was held by an earlier leader carries an outdated offset.
+        if flags & COMMITS != 0 && request.received.elapsed() < Duration::from_secs(1) {
+            // The consumer commits again within seconds, so a full disk need not stop its pulls.
+            let _ = self.commit(request, group, queue).await;
+        }
+        let field = |name| request.fields.get(name).unwrap_or_default();
+        let given = expression(field("expressionType"), field("subscription"));
+        if flags & HAS_SUBSCRIPTION != 0 {
+            return self.parse_filter(&given);
+        }
+        let version = request.fields.optional("subVersion")?.unwrap_or(0);
+        match (subscribed(&known, queue.topic.as_str(), version), given) {
+            (Ok(expression), _) => self.parse_filter(expression),
+            // Clients compare the tags again.
+            (Err(_), Expression::Tags(_)) => Ok(MessageFilter::Tags(Filter::All)),
+            (Err(code), Expression::Sql(_)) => {
+                Err(refuse(code, "no heartbeat has brought this subscription yet"))
+            }
+        }
+    }
+
+    async fn deliver(
+        &self,
+        request: &Request,
+        queue: &TopicQueue,
+        filter: &MessageFilter,
+        mut pulled: Pulled,
+    ) -> Handled {
+        // The right may have been revoked while the pull was held.
+        self.require(request, Action::Subscribe, Resource::Topic(queue.topic.as_str()))?;
+        let records: Vec<_> = pulled.messages.iter().map(|message| message.record).collect();
+        let epoch = self.inner.group.view().epoch;
+        let (loaded, memory) = self.load(request, &records, Codecs::CLASSIC).await?;
+        // Another leader may have replaced the records.
+        if self.inner.group.view().epoch != epoch {
+            return Err(Failure::NotLeader);
+        }
+        pulled.next = pulled.messages.get(loaded.len()).map_or(pulled.next, |unloaded| unloaded.offset);
+        let mut writer = self.message_writer(request.ends);
+        for (stored, at) in
+            loaded.iter().zip(&pulled.messages).filter(|(stored, _)| accepts(filter, &stored.publish))
+        {
+            writer.push(&stored.publish, Some(queue), *at);
+        }
+        let code = if writer.body.is_empty() { response::PULL_RETRY_IMMEDIATELY } else { response::SUCCESS };
+        Ok(writer.finish(pull_response(code, &pulled), memory))
+    }
+
+    pub(super) fn check_subscription(&self, request: &Request) -> Handled {
+        let given = body::decode::<body::CheckSubscription>(&request.body)?.subscription_data;
+        self.parse_filter(&expression(&given.expression_type, &given.sub_string))?;
+        Ok(ok().into())
+    }
+
+    pub(super) fn parse_filter(&self, expression: &Expression) -> Result<MessageFilter, Failure> {
+        match expression {
+            Expression::Sql(text) => Ok(MessageFilter::Sql(self.inner.filters.parse_sql(text)?)),
+            // Unlike gRPC, this protocol allows any character in a tag.
+            Expression::Tags(text) => {
+                let tags: Vec<_> = text
+                    .split("||")
+                    .map(str::trim_ascii)
+                    .filter(|tag| !tag.is_empty())
+                    .map(str::to_owned)
+                    .collect();
+                Ok(MessageFilter::Tags(if tags.is_empty() || tags == ["*"] {
+                    Filter::All
+                } else {
+                    Filter::Tags(tags)
+                }))
+            }
+        }
+    }
+}
+
+/// The filter that a pull means by `version`, or the code that says why it is unknown. A pull does not name its member.
+fn subscribed<'a>(group: &'a ClassicGroup, topic: &'a str, version: u64) -> Result<&'a Expression, i32> {
+    let all = group.selectors(topic);
+    let newest =
+        all.clone().max_by_key(|selector| selector.version).ok_or(response::SUBSCRIPTION_NOT_EXIST)?;
+    let mut exact = all.filter(|selector| selector.version == version).map(|selector| &selector.expression);
+    match (exact.next(), &newest.expression) {
+        (Some(first), _) if matches!(first, Expression::Sql(_)) || exact.all(|other| other == first) => {
+            Ok(first)
+        }
+        (None, sql @ Expression::Sql(_)) if newest.version > version => Ok(sql),
+        _ => Err(response::SUBSCRIPTION_NOT_LATEST),
+    }
+}
+
+/// The part of a filter that the state machine evaluates.
+pub(super) fn tags_of(filter: &MessageFilter) -> Filter {
+    match filter {
+        MessageFilter::Tags(tags) => tags.clone(),
+        MessageFilter::Sql(_) => Filter::All,
+    }
+}
+
+fn pull_response(code: i32, pulled: &Pulled) -> Frame {
+    Frame::new(code)
+        .with("suggestWhichBrokerId", 0)
+        .with("nextBeginOffset", pulled.next.0)
+        .with("minOffset", pulled.range.start.0)
+        .with("maxOffset", pulled.range.end.0)
+}

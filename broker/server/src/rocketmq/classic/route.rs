@@ -1,0 +1,102 @@
+//! The name server: which broker groups have queues of a topic, and their addresses.
+//!
+//! Invariant: a group has one address, with broker id 0. Consumers would send heartbeats to further ones.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use mainstay_record::GroupId;
+use mainstay_remoting::response;
+use serde_json::{Value, json};
+
+use super::ClassicApi;
+use super::exchange::{Handled, Request, Response, ok_json, refuse};
+use crate::config::BrokerGroup;
+use crate::rocketmq::route::broker_name;
+
+/// Producers use its route for a topic that their send will create.
+const DEFAULT_TOPIC: &str = "TBW102";
+const READ: u8 = 4;
+pub(super) const READ_WRITE: u8 = 6;
+const READ_WRITE_INHERIT: u8 = 7;
+
+impl ClassicApi {
+    pub(super) async fn route(&self, request: &Request) -> Handled {
+        let (config, name) = (&self.inner.config, request.fields.text("topic")?);
+        if name == DEFAULT_TOPIC && config.topics.auto_create {
+            return Ok(self.route_with(request, READ_WRITE_INHERIT, |_| {
+                config.topics.queues / config.initial_groups()
+            }));
+        }
+        // Admin clients find the brokers by the name of the cluster.
+        let is_built_in = name
+            .strip_prefix(config.cluster.as_str())
+            .is_some_and(|rest| ["", "_REPLY_TOPIC"].contains(&rest));
+        let topic = async {
+            self.require_some(request, name)?;
+            self.permitted_topic(request, name).await
+        };
+        match topic.await {
+            Ok(topic) => {
+                Ok(self
+                    .route_with(request, READ_WRITE, |group| topic.queues_in(group, config.initial_groups())))
+            }
+            Err(failure) if failure.code() == response::SYSTEM_ERROR => Err(failure),
+            Err(_) if is_built_in => Ok(self.route_with(request, READ_WRITE, |_| 1)),
+            Err(failure) if failure.code() == response::NO_PERMISSION => Err(failure),
+            Err(failure) => Err(refuse(
+                response::TOPIC_NOT_EXIST,
+                format!("No topic route info in name server for the topic: {name} ({failure})"),
+            )),
+        }
+    }
+
+    fn route_with(&self, request: &Request, permission: u8, queues: impl Fn(GroupId) -> u32) -> Response {
+        let addresses = self.inner.cluster.addresses();
+        let groups = addresses.routed().iter().filter(|group| queues(group.id) > 0);
+        let queue_data = |group: &BrokerGroup| {
+            json!({
+                "brokerName": broker_name(&self.inner.config, group.id),
+                "perm": if addresses.is_leaving(group.id) { READ } else { permission },
+                "readQueueNums": queues(group.id),
+                "topicSysFlag": 0,
+                "writeQueueNums": queues(group.id),
+            })
+        };
+        let (brokers, queues): (Vec<_>, Vec<_>) =
+            groups.map(|group| (self.broker_data(request, group), queue_data(group))).unzip();
+        ok_json(json!({ "brokerDatas": brokers, "filterServerTable": {}, "queueDatas": queues }))
+    }
+
+    pub(super) fn cluster_info(&self, request: &Request) -> Response {
+        let (config, addresses) = (&self.inner.config, self.inner.cluster.addresses());
+        let brokers: BTreeMap<_, _> = addresses
+            .routed()
+            .iter()
+            .map(|group| (broker_name(config, group.id), self.broker_data(request, group)))
+            .collect();
+        let names: Vec<_> = brokers.keys().collect();
+        ok_json(json!({ "brokerAddrTable": brokers, "clusterAddrTable": { &config.cluster: names } }))
+    }
+
+    fn broker_data(&self, request: &Request, group: &BrokerGroup) -> Value {
+        let config = &self.inner.config;
+        let address = config
+            .classic_addresses
+            .of(group.id)
+            .unwrap_or_else(|| default_address(&group.address, request.ends.broker));
+        json!({
+            "brokerAddrs": { "0": address },
+            "brokerName": broker_name(config, group.id),
+            "cluster": config.cluster,
+        })
+    }
+}
+
+/// The host of a group's gRPC address, with the port that the client has `reached`.
+fn default_address(grpc: &str, reached: SocketAddr) -> String {
+    match grpc.rsplit_once(':') {
+        Some(("0.0.0.0" | "[::]", _)) | None => reached.to_string(),
+        Some((host, _)) => format!("{host}:{}", reached.port()),
+    }
+}

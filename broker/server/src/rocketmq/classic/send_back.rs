@@ -1,0 +1,65 @@
+//! Messages that a consumer has failed to process. It sends them back, or else sends them to its retry topic itself.
+//!
+//! Invariant: success is reported only when the copy is committed, because the consumer then moves its offset on.
+
+use mainstay_messaging::classic::{Retry, record_at};
+use mainstay_messaging::{Action, Command, ConsumerGroup, GroupName, MessageKind, Publish, TopicName};
+use mainstay_remoting::message::OffsetId;
+use mainstay_remoting::response;
+
+use super::ClassicApi;
+use super::exchange::{Failure, Handled, Request, ok, refuse};
+use super::send::SendFields;
+use crate::rocketmq::compression::Codecs;
+use crate::rocketmq::send::now;
+
+impl ClassicApi {
+    pub(super) async fn send_back(&self, request: &Request) -> Handled {
+        let fields = &request.fields;
+        let group = self.group(request, fields.text("group")?).await?;
+        self.permitted_topic(request, TopicName::retry_topic_of(&group.name).as_str()).await?;
+        let offset = fields.required("offset")?;
+        let (stored, _memory) =
+            self.load_named(request, record_at(offset), Action::Subscribe, Codecs::ALL).await?;
+        // After a forced promotion, the log may have another message in this place.
+        let is_meant = |id| id == stored.publish.message_id || OffsetId::log_offset_in(id) == Some(offset);
+        if !fields.get("originMsgId").is_none_or(is_meant) {
+            return Err(refuse(
+                response::SYSTEM_ERROR,
+                "the message at offset does not have the id originMsgId",
+            ));
+        }
+        let retry = Retry {
+            delay_level: fields.required("delayLevel")?,
+            max_reconsume_times: max_retries(fields.optional("maxReconsumeTimes")?, &group),
+        };
+        self.propose(Command::Publish(retry.copy(stored.publish, &group.name, now())), request.deadline())
+            .await?;
+        Ok(ok().into())
+    }
+
+    /// Makes dead letters of messages for the retry topic that have no retry left. An orderly consumer retries in place,
+    /// and sends a message only when it has given up.
+    pub(super) async fn divert_exhausted(
+        &self,
+        request: &Request,
+        group: &GroupName,
+        messages: &mut [Publish],
+    ) -> Result<(), Failure> {
+        let max = max_retries(
+            request.fields.optional(SendFields::of(request).max_reconsume_times)?,
+            &self.group(request, group.as_str()).await?,
+        );
+        let is_orderly = self.classic_group(group).await?.holds_locks(now());
+        for message in messages {
+            if is_orderly || message.classic.is_some_and(|classic| classic.reconsume_times > max) {
+                (message.topic, message.kind) = (TopicName::dead_letter_queue_of(group), MessageKind::Normal);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn max_retries(requested: Option<i32>, group: &ConsumerGroup) -> u32 {
+    requested.and_then(|max| u32::try_from(max).ok()).unwrap_or(group.max_attempts.saturating_sub(1))
+}

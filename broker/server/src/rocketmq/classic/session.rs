@@ -1,0 +1,152 @@
+//! The classic clients that are connected to this broker, and the way to send them requests.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::Duration;
+
+use mainstay_messaging::UserName;
+use mainstay_remoting::{Frame, FrameKind, response};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use super::ClassicApi;
+use super::connection::Admission;
+use super::exchange::{Ends, Failure, Request, Response, refuse};
+use crate::listen::ConnectionHandle;
+use crate::memory::Reservation;
+
+/// Requests that wait to be written to one client.
+const MAX_UNSENT: usize = 256;
+/// How long a client may take to answer.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A frame that waits to be written.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub(super) response: Response,
+    pub(super) _admission: Admission,
+}
+
+/// What the requests on a connection have said about its client.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Identity {
+    pub(super) client: String,
+    /// The client as administrators see it.
+    pub(super) description: String,
+    /// Each group with its user. One process may have several.
+    pub(super) consumer_groups: BTreeMap<String, Option<UserName>>,
+    pub(super) producer_groups: BTreeMap<String, Option<UserName>>,
+    /// Reserved for the names above.
+    pub(super) _memory: Option<Arc<Reservation>>,
+}
+
+/// One connection.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) ends: Ends,
+    pub(super) connection: ConnectionHandle,
+    pub(super) identity: Mutex<Identity>,
+    outgoing: mpsc::UnboundedSender<Outgoing>,
+    unsent: Arc<Semaphore>,
+    next_opaque: AtomicI32,
+    unanswered: Mutex<HashMap<i32, oneshot::Sender<Frame>>>,
+}
+
+impl Session {
+    pub(super) fn new(
+        ends: Ends,
+        connection: ConnectionHandle,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<Outgoing>) {
+        let (outgoing, receiver) = mpsc::unbounded_channel();
+        let session = Self {
+            ends,
+            connection,
+            outgoing,
+            identity: Mutex::default(),
+            unsent: Arc::new(Semaphore::new(MAX_UNSENT)),
+            next_opaque: AtomicI32::new(0),
+            unanswered: Mutex::default(),
+        };
+        (Arc::new(session), receiver)
+    }
+
+    /// False if the connection is broken.
+    pub(super) fn send(&self, outgoing: Outgoing) -> bool {
+        self.outgoing.send(outgoing).is_ok()
+    }
+
+    /// Sends a request to the client. The receiver gets its response, unless the request is one-way. `None` if the client
+    /// does not read.
+    pub(super) fn call(&self, mut frame: Frame, memory: Reservation) -> Option<oneshot::Receiver<Frame>> {
+        let slot = Arc::clone(&self.unsent).try_acquire_owned().ok()?;
+        let (reply, answer) = oneshot::channel();
+        frame.opaque = self.next_opaque.fetch_add(1, Ordering::Relaxed);
+        if frame.kind == FrameKind::Request {
+            let mut unanswered = self.unanswered.lock();
+            unanswered.retain(|_, reply| !reply.is_closed());
+            unanswered.insert(frame.opaque, reply);
+        }
+        self.send(Outgoing {
+            response: frame.into(),
+            _admission: Admission { _memory: memory, _slot: Some(slot) },
+        })
+        .then_some(answer)
+    }
+
+    pub(super) fn answered(&self, response: Frame) {
+        if let Some(reply) = self.unanswered.lock().remove(&response.opaque) {
+            let _ = reply.send(response);
+        }
+    }
+}
+
+/// The connections whose clients have identified themselves.
+#[derive(Debug, Default)]
+pub(super) struct Sessions(Mutex<HashMap<Ends, Arc<Session>>>);
+
+impl Sessions {
+    pub(super) fn remove(&self, ends: Ends) {
+        self.0.lock().remove(&ends);
+    }
+
+    pub(super) fn matching(&self, is_wanted: impl Fn(&Identity) -> bool) -> Vec<Arc<Session>> {
+        self.0.lock().values().filter(|session| is_wanted(&session.identity.lock())).cloned().collect()
+    }
+}
+
+impl ClassicApi {
+    /// Changes what is known about a client, if the budget has memory for the result.
+    pub(super) fn identify(
+        &self,
+        session: &Arc<Session>,
+        request: &Request,
+        change: impl FnOnce(&mut Identity),
+    ) -> Result<(), Failure> {
+        let mut identity = session.identity.lock().clone();
+        change(&mut identity);
+        identity.description = describe(request, &identity.client).to_string();
+        let groups = identity.consumer_groups.keys().chain(identity.producer_groups.keys());
+        let bytes = 2 * identity.description.len() + groups.map(|name| 64 + name.len()).sum::<usize>();
+        let memory = self
+            .inner
+            .budget
+            .unread
+            .try_reserve(bytes)
+            .ok_or_else(|| refuse(response::SYSTEM_BUSY, "the broker's memory for clients is used up"))?;
+        *session.identity.lock() = Identity { _memory: Some(Arc::new(memory)), ..identity };
+        self.inner.classic.sessions.0.lock().insert(session.ends, Arc::clone(session));
+        Ok(())
+    }
+}
+
+/// RocketMQ's JSON for a connection.
+pub(super) fn describe(request: &Request, client: &str) -> Value {
+    json!({
+        "clientAddr": request.ends.client,
+        "clientId": client,
+        "language": request.language.name(),
+        "version": request.version,
+    })
+}

@@ -1,0 +1,64 @@
+//! Signatures and rights.
+
+use mainstay_messaging::TopicKind;
+
+use super::*;
+use crate::users;
+
+async fn user(server: &Server, name: &'static str, grants: &[&str]) -> Classic {
+    server.propose(users::create(name, users::rights(grants))).await;
+    Classic { user: Some(name), ..Classic::connect(server.classic()).await }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_needs_a_signature_and_a_right() {
+    let server = server::start_with(users::with_auth).await;
+    server.create_topic_of(TopicKind::Mixed, "t", 1).await;
+    let mut owner = user(&server, "owner", &["publish,subscribe:topic:*", "subscribe:group:g"]).await;
+    let (sent, half) = (
+        log_offset(&owner.ok(send("a", "")).await),
+        log_offset(&owner.ok(send("half", "TRAN_MSG=true,PGROUP=p")).await),
+    );
+    let view = |offset| Frame::new(VIEW_MESSAGE_BY_ID).with("offset", offset);
+    assert_eq!(owner.call(view(half)).await.code, NO_PERMISSION);
+    assert_eq!(owner.call(set(send("a", ""), "b", "new")).await.code, TOPIC_NOT_EXIST);
+
+    let mut anonymous = Classic::connect(server.classic()).await;
+    let mut only_group = user(&server, "only-group", &["subscribe:group:g"]).await;
+    let mut only_topic = user(&server, "only-topic", &["publish,subscribe:topic:*"]).await;
+    for request in [
+        send("a", ""),
+        pull("t", 0),
+        view(sent),
+        send_back(sent, 0),
+        end_transaction(half, 8),
+        on_queue(GET_ROUTEINFO_BY_TOPIC, "t"),
+    ] {
+        for client in [&mut anonymous, &mut only_group] {
+            assert_eq!(client.call(request.clone()).await.code, NO_PERMISSION, "{request:?}");
+        }
+        owner.ok(request).await;
+    }
+    for request in [
+        heartbeat("a"),
+        pull("t", 0),
+        commit(1),
+        send_back(sent, 0),
+        set(send("a", ""), "b", "%RETRY%g"),
+        on_queue(UNREGISTER_CLIENT, "t").with("clientID", "a"),
+    ] {
+        assert_eq!(only_topic.call(request.clone()).await.code, NO_PERMISSION, "{request:?}");
+        owner.ok(request).await;
+    }
+    for code in [
+        UPDATE_AND_CREATE_TOPIC,
+        DELETE_TOPIC_IN_BROKER,
+        GET_ALL_TOPIC_CONFIG,
+        SET_MESSAGE_REQUEST_MODE,
+        GET_CONSUMER_CONNECTION_LIST,
+    ] {
+        assert_eq!(owner.call(on_queue(code, "t")).await.code, NO_PERMISSION, "{code}");
+    }
+    server.propose(users::change_secret("owner")).await;
+    assert_eq!(owner.call(send("a", "")).await.code, NO_PERMISSION);
+}

@@ -1,0 +1,72 @@
+//! Framing, bad input, and the memory of connections.
+
+use mainstay_remoting::HeaderFormat;
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn frames_may_be_cut_anywhere_and_unknown_codes_do_no_harm() {
+    let (_server, mut client) = start().await;
+    let pop = Frame { format: HeaderFormat::Compact, opaque: -2, ..Frame::new(POP_MESSAGE) };
+    let frames = [Frame { opaque: -1, ..Frame::new(9999) }, pop, Frame { opaque: -3, ..Frame::new(-1) }];
+    let bytes = frames.each_ref().map(Frame::encode).concat();
+    for cut in 0..bytes.len() {
+        client.stream.write_all(&bytes[..cut]).await.unwrap();
+        client.stream.write_all(&bytes[cut..]).await.unwrap();
+        for frame in &frames {
+            let response = client.response(frame.opaque).await;
+            assert_eq!((response.code, response.format), (REQUEST_CODE_NOT_SUPPORTED, frame.format));
+        }
+    }
+    client.begin(Frame::one_way(9999)).await;
+    let refused = client.call(set(pull("t", 0), "queueId", "x")).await;
+    assert_eq!((refused.code, refused.remark.as_str()), (INVALID_PARAMETER, "queueId is invalid"));
+    assert_eq!(client.unread, [], "a one-way request is not answered");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_frame_ends_only_its_own_connection() {
+    let (server, mut client) = start().await;
+    for invalid in [&b"\x01\0\0\x01\0\0\0\x05"[..], b"\0\0\0\x09\0\0\0\x06", b"\0\0\0\x05\0\0\0\x01{"] {
+        let mut stream = TcpStream::connect(server.classic()).await.unwrap();
+        stream.write_all(invalid).await.unwrap();
+        assert!(tokio::time::timeout_at(soon().into(), stream.read_u8()).await.unwrap().is_err());
+    }
+    client.ok(send("a", "")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_way_sends_are_stored_in_order_although_their_sender_disconnects() {
+    let (server, mut client) = start().await;
+    let mut sender = Classic::connect(server.classic()).await;
+    for number in 0..1000 {
+        sender.begin(Frame { kind: FrameKind::OneWay, ..send(number.to_string(), "") }).await;
+    }
+    drop(sender);
+    let mut next = 0;
+    while next < 1000 {
+        for body in bodies(&client.ok(held_pull("t", next)).await) {
+            assert_eq!(body, next.to_string());
+            next += 1;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn held_pulls_are_bounded_and_block_no_other_request() {
+    let server = server::start_with(|config| config.limits.memory = 192 << 20).await;
+    let mut client = Classic::connect(server.classic()).await;
+    client.ok(create_topic(2)).await;
+    client.ok(commit(0)).await;
+    let fitting = (12 << 20) / (4 << 10);
+    for _ in 0..fitting {
+        client.begin(held_pull("t", 0)).await;
+    }
+    assert_eq!(client.call(held_pull("t", 0)).await.code, SYSTEM_BUSY);
+    client.ok(set(send("other queue", ""), "e", 1)).await;
+    assert_eq!(client.unread, []);
+    client.ok(send("a", "")).await;
+    for _ in 0..fitting {
+        assert_eq!(bodies(&client.next(|_| true).await), ["a"]);
+    }
+}

@@ -1,0 +1,129 @@
+//! Pulls, offsets, members, retries and POP.
+
+use mainstay_messaging::{Command, Trim};
+use mainstay_remoting::Language;
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_outside_of_the_queue_is_moved_and_a_new_group_has_no_offset_there() {
+    let (server, mut client) = start().await;
+    let offset = || on_queue(QUERY_CONSUMER_OFFSET, "t");
+    assert_eq!(client.call(offset()).await.code, QUERY_NOT_FOUND);
+    let first = log_offset(&client.ok(send("a", "")).await);
+    client.ok(send("b", "")).await;
+    assert_eq!(number(&client.ok(offset()).await, "offset"), 0);
+    assert_eq!(client.call(offset().with("setZeroIfNotFound", false)).await.code, QUERY_NOT_FOUND);
+    server
+        .propose(Command::Trim(Trim { through: mainstay_messaging::classic::record_at(first).index }))
+        .await;
+    client.ok(set(commit(0), "queueId", 1)).await;
+    assert_eq!(client.call(offset()).await.code, QUERY_NOT_FOUND, "only the other queue has an offset");
+    for (from, expected) in [
+        (0, (PULL_OFFSET_MOVED, 1)),
+        (1, (SUCCESS, 2)),
+        (2, (PULL_NOT_FOUND, 2)),
+        (9, (PULL_OFFSET_MOVED, 2)),
+    ] {
+        let pulled = client.call(set(held_pull("t", from), "suspendTimeoutMillis", 50)).await;
+        assert_eq!((pulled.code, number(&pulled, "nextBeginOffset")), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_without_room_for_all_messages_skips_none() {
+    let (_server, mut client) = start().await;
+    for size in [10, 3 << 20, 3 << 20, 10] {
+        client.ok(send(vec![b'a'; size], "")).await;
+    }
+    let (mut next, mut offsets) = (0, Vec::new());
+    while next < 4 {
+        let pulled = client.ok(pull("t", next)).await;
+        offsets.extend(messages(&pulled).iter().map(|message| message.queue_offset));
+        next = number(&pulled, "nextBeginOffset");
+    }
+    assert_eq!(offsets, [0, 1, 2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_heartbeats_and_commits_write_nothing() {
+    let (server, mut client) = start().await;
+    let mut round = async || {
+        client.ok(heartbeat("a")).await;
+        client.ok(commit(0)).await;
+        server.group().status().await.unwrap().applied
+    };
+    assert_eq!(round().await, round().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_is_never_filtered_by_an_outdated_subscription() {
+    let (_server, mut client) = start().await;
+    client.ok(send("a", "TAGS=a,n=1")).await;
+    client.ok(send("b", "TAGS=b,n=2")).await;
+    let pull = |kind, version: u64| pull("t", 0).with("expressionType", kind).with("subVersion", version);
+    assert_eq!(client.call(pull("SQL92", 1)).await.code, SUBSCRIPTION_NOT_EXIST);
+    client.ok(subscribe("c", "TAG", "a", 1)).await;
+    assert_eq!(bodies(&client.ok(pull("TAG", 1)).await), ["a"]);
+    assert_eq!(bodies(&client.ok(pull("TAG", 2)).await), ["a", "b"]);
+    assert_eq!(client.call(pull("SQL92", 2)).await.code, SUBSCRIPTION_NOT_LATEST);
+    client.ok(subscribe("c", "SQL92", "n > 1", 2)).await;
+    assert_eq!(bodies(&client.ok(pull("SQL92", 2)).await), ["b"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
+    let servers = server::start_pair().await;
+    let (mut a, mut b) =
+        (Classic::connect(servers[0].classic()).await, Classic::connect(servers[1].classic()).await);
+    a.ok(heartbeat("a")).await;
+    a.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
+    b.ok(heartbeat("b")).await;
+    for client in [&mut a, &mut b] {
+        client.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
+        assert_eq!(client.members().await, json!(["a", "b"]));
+    }
+    drop(b);
+    a.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
+    assert_eq!(a.members().await, json!(["a"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
+    let (_server, mut client) = start().await;
+    let mut offset = log_offset(&client.ok(send("a", "")).await);
+    assert_eq!(client.call(send_back(offset, 1).with("originMsgId", "other")).await.code, SYSTEM_ERROR);
+    client.begin(Frame { language: Language::GO, ..send_back(1 << 60, 1) }).await;
+    for (topic, times) in [("%RETRY%g", 1), ("%DLQ%g", 2)] {
+        client.ok(send_back(offset, 1)).await;
+        let pulled = client.ok(held_pull(topic, 0)).await;
+        let copy = &messages(&pulled)[0];
+        assert_eq!(
+            (copy.topic, copy.reconsume_times, property(copy.properties, "RETRY_TOPIC")),
+            (topic, times, Some("t"))
+        );
+        offset = copy.log_offset;
+    }
+    client.ok(set(send("own way", "DELAY=9"), "b", "%RETRY%g").with("j", 3).with("l", 2)).await;
+    assert_eq!(bodies(&client.ok(pull("%DLQ%g", 0)).await), ["a", "own way"]);
+    assert_eq!(client.unread, [], "the Go client would take a refusal for success");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_latest_delivery_of_a_popped_message_can_be_acknowledged() {
+    let (_server, mut client) = start().await;
+    client.ok(send("a", "")).await;
+    let pop = || {
+        on_queue(POP_MESSAGE, "t").with("maxMsgNums", 9).with("invisibleTime", 60_000).with("pollTime", 9000)
+    };
+    let settle = |code, popped: &Frame| {
+        on_queue(code, "t").with("offset", 0).with("extraInfo", format!("0 {} 0", number(popped, "popTime")))
+    };
+    let first = client.ok(pop()).await;
+    client.ok(settle(CHANGE_MESSAGE_INVISIBLETIME, &first).with("invisibleTime", 20)).await;
+    let second = client.ok(pop()).await;
+    assert_eq!(messages(&second)[0].reconsume_times, 1);
+    assert_eq!(client.call(settle(ACK_MESSAGE, &first)).await.code, NO_MESSAGE);
+    client.ok(settle(ACK_MESSAGE, &second)).await;
+    assert_eq!(number(&client.ok(on_queue(QUERY_CONSUMER_OFFSET, "t")).await, "offset"), 1);
+}

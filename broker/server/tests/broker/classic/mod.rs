@@ -1,0 +1,190 @@
+//! The classic protocol, frame by frame. This module has a client and its requests, for topic `t` and group `g`.
+
+mod access;
+mod both_protocols;
+mod connections;
+mod consumers;
+mod failover;
+mod producers;
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use mainstay_remoting::message::{DeliveredMessage, OffsetId, property};
+use mainstay_remoting::request::*;
+use mainstay_remoting::response::*;
+use mainstay_remoting::{Frame, FrameKind, signature};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::server::{self, Server};
+use crate::support::{soon, until};
+
+struct Classic {
+    stream: TcpStream,
+    opaque: i32,
+    unread: Vec<Frame>,
+    user: Option<&'static str>,
+}
+
+impl Classic {
+    async fn connect(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect(address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        Self { stream, opaque: 0, unread: Vec::new(), user: None }
+    }
+
+    /// Returns the request's opaque.
+    async fn begin(&mut self, mut frame: Frame) -> i32 {
+        self.opaque += 1;
+        if let Some(user) = self.user {
+            frame.fields.push(signature::ACCESS_KEY, user);
+            frame.fields.push(signature::SIGNATURE, signature::sign(&frame, crate::users::SECRET));
+        }
+        self.stream.write_all(&Frame { opaque: self.opaque, ..frame }.encode()).await.unwrap();
+        self.opaque
+    }
+
+    async fn next(&mut self, is_wanted: impl Fn(&Frame) -> bool) -> Frame {
+        loop {
+            if let Some(at) = self.unread.iter().position(&is_wanted) {
+                return self.unread.remove(at);
+            }
+            let length = tokio::time::timeout_at(soon().into(), self.stream.read_u32())
+                .await
+                .expect("a frame in time")
+                .unwrap();
+            let mut frame = length.to_be_bytes().to_vec();
+            (&mut self.stream).take(length.into()).read_to_end(&mut frame).await.unwrap();
+            self.unread.push(Frame::decode(&frame.into()).unwrap());
+        }
+    }
+
+    async fn response(&mut self, opaque: i32) -> Frame {
+        self.next(|frame| frame.kind == FrameKind::Response && frame.opaque == opaque).await
+    }
+
+    /// The next request of the broker with this code.
+    async fn called(&mut self, code: i32) -> Frame {
+        self.next(|frame| frame.kind != FrameKind::Response && frame.code == code).await
+    }
+
+    async fn call(&mut self, frame: Frame) -> Frame {
+        let opaque = self.begin(frame).await;
+        self.response(opaque).await
+    }
+
+    async fn ok(&mut self, frame: Frame) -> Frame {
+        let (code, response) = (frame.code, self.call(frame).await);
+        assert_eq!(response.code, SUCCESS, "request {code}: {}", response.remark);
+        response
+    }
+
+    async fn json(&mut self, frame: Frame) -> Value {
+        serde_json::from_slice(&self.ok(frame).await.body).unwrap()
+    }
+
+    async fn members(&mut self) -> Value {
+        self.json(on_queue(GET_CONSUMER_LIST_BY_GROUP, "t")).await["consumerIdList"].take()
+    }
+
+    async fn locks(&mut self, client: &str) -> bool {
+        let queue = json!({ "brokerName": "any", "queueId": 0, "topic": "t" });
+        let body = json!({ "clientId": client, "consumerGroup": "g", "mqSet": [queue] });
+        self.json(Frame::new(LOCK_BATCH_MQ).with_body(body.to_string())).await["lockOKMQSet"] != json!([])
+    }
+}
+
+/// A broker with the topic, and a client of it.
+async fn start() -> (Server, Classic) {
+    let server = server::start().await;
+    let mut client = Classic::connect(server.classic()).await;
+    client.ok(create_topic(2)).await;
+    (server, client)
+}
+
+/// Overrides a field.
+fn set(frame: Frame, name: &str, value: impl std::fmt::Display) -> Frame {
+    let mut fields = Frame::new(0).with(name, value).fields;
+    frame
+        .fields
+        .iter()
+        .filter(|(other, _)| *other != name)
+        .for_each(|(name, value)| fields.push(name, value));
+    Frame { fields, ..frame }
+}
+
+fn create_topic(queues: u32) -> Frame {
+    on_queue(UPDATE_AND_CREATE_TOPIC, "t")
+        .with("readQueueNums", queues)
+        .with("writeQueueNums", queues)
+        .with("perm", 6)
+}
+
+/// `properties` has the form `a=1,b=2`. All messages have the same id.
+fn send(body: impl Into<Bytes>, properties: &str) -> Frame {
+    let properties = format!("UNIQ_KEY=ID,{properties}").replace('=', "\u{1}").replace(',', "\u{2}");
+    let frame = Frame::new(SEND_MESSAGE_V2).with("a", "p").with("b", "t").with("e", 0).with("f", 0);
+    frame.with("g", 1000).with("h", -7).with("i", properties).with_body(body)
+}
+
+fn on_queue(code: i32, topic: &str) -> Frame {
+    Frame::new(code).with("consumerGroup", "g").with("topic", topic).with("queueId", 0)
+}
+
+fn pull(topic: &str, offset: u64) -> Frame {
+    on_queue(PULL_MESSAGE, topic).with("queueOffset", offset).with("maxMsgNums", 32).with("sysFlag", 0)
+}
+
+/// Held for longer than a test waits.
+fn held_pull(topic: &str, offset: u64) -> Frame {
+    set(pull(topic, offset), "sysFlag", 2).with("suspendTimeoutMillis", 25_000)
+}
+
+fn commit(offset: u64) -> Frame {
+    on_queue(UPDATE_CONSUMER_OFFSET, "t").with("commitOffset", offset)
+}
+
+fn heartbeat(client: &str) -> Frame {
+    subscribe(client, "TAG", "*", 1)
+}
+
+fn subscribe(client: &str, kind: &str, expression: &str, version: u64) -> Frame {
+    let subscription =
+        json!({ "topic": "t", "expressionType": kind, "subString": expression, "subVersion": version });
+    let consumer = json!({ "groupName": "g", "subscriptionDataSet": [subscription] });
+    Frame::new(HEART_BEAT).with_body(json!({ "clientID": client, "consumerDataSet": [consumer] }).to_string())
+}
+
+fn send_back(offset: u64, level: i32) -> Frame {
+    Frame::new(CONSUMER_SEND_MSG_BACK)
+        .with("group", "g")
+        .with("offset", offset)
+        .with("delayLevel", level)
+        .with("maxReconsumeTimes", 1)
+}
+
+fn end_transaction(offset: u64, decision: i32) -> Frame {
+    Frame::new(END_TRANSACTION)
+        .with("producerGroup", "p")
+        .with("msgId", "ID")
+        .with("commitLogOffset", offset)
+        .with("commitOrRollback", decision)
+}
+
+fn number(frame: &Frame, name: &'static str) -> u64 {
+    frame.fields.required(name).unwrap()
+}
+
+fn log_offset(sent: &Frame) -> u64 {
+    OffsetId::log_offset_in(sent.fields.text("msgId").unwrap()).unwrap()
+}
+
+fn messages(frame: &Frame) -> Vec<DeliveredMessage<'_>> {
+    DeliveredMessage::decode_all(&frame.body).unwrap()
+}
+
+fn bodies(frame: &Frame) -> Vec<&str> {
+    messages(frame).iter().map(|message| str::from_utf8(message.body).unwrap()).collect()
+}
