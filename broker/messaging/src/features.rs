@@ -5,6 +5,7 @@
 //! level is never lowered.
 
 use crate::command::Command;
+use crate::types::names::TRACE_TOPIC;
 
 /// The newer rules that are in effect. Each level includes the rules of all lower levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -44,8 +45,13 @@ impl Command {
         match self {
             Self::Classic(..) => true,
             Self::Publish(publish) => publish.classic.is_some(),
-            Self::CreateTopic(create) => create.name.retry_group().is_some() || create.name.is_trace(),
-            _ => false,
+            Self::CreateTopic(create) if create.name.retry_group().is_some() => true,
+            // Older replicas cannot decode this name, in whichever field it is.
+            other => {
+                let mut record = bytes::BytesMut::new();
+                other.encode(&mut record);
+                record.windows(TRACE_TOPIC.len()).any(|bytes| bytes == TRACE_TOPIC.as_bytes())
+            }
         }
     }
 

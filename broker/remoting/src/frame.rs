@@ -24,7 +24,6 @@ const LANGUAGES: [&str; 14] = [
 pub struct Language(pub(crate) u8);
 
 impl Language {
-    pub const CPP: Self = Self(1);
     pub const GO: Self = Self(9);
     const OTHER: Self = Self(7);
 

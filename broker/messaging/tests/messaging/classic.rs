@@ -85,3 +85,9 @@ fn a_log_offset_names_its_record() {
     let record = RecordId { index: LogIndex(77), slot: 3 };
     assert_eq!((log_offset(record), record_at(322_961_411)), (322_961_411, record));
 }
+
+#[test]
+fn any_command_that_names_the_trace_topic_needs_new_replicas() {
+    let delete = |name| Command::DeleteTopic(mainstay_messaging::DeleteTopic { name: topic(name) });
+    assert!(delete(mainstay_messaging::TRACE_TOPIC).is_classic() && !delete(TOPIC).is_classic());
+}

@@ -162,13 +162,13 @@ impl GroupHandle {
 
     /// Reads messages in the order of `records` until their bodies have `bytes` in total, and stops before the first
     /// body that is larger than `largest` bytes. Small messages do not keep their batch in memory. `adapt` may
-    /// change a message before it is measured.
+    /// change a message and says how many bytes it counts as.
     pub async fn load_within(
         &self,
         records: &[RecordId],
         bytes: usize,
         largest: usize,
-        adapt: impl Fn(&mut Publish),
+        adapt: impl Fn(&mut Publish) -> usize,
     ) -> Vec<Result<StoredMessage, LoadError>> {
         let (mut loaded, mut size) = (Vec::with_capacity(records.len()), 0);
         while size < bytes
@@ -181,8 +181,7 @@ impl GroupHandle {
             for record in &records[loaded.len()..][..run] {
                 let mut stored =
                     batches.of(*record).and_then(|batch| Ok((read_message(batch, *record)?, batch)));
-                stored.iter_mut().for_each(|(stored, _)| adapt(&mut stored.publish));
-                let length = stored.as_ref().map_or(0, |(stored, _)| stored.publish.body.len());
+                let length = stored.as_mut().map_or(0, |(stored, _)| adapt(&mut stored.publish));
                 if length > largest {
                     return loaded;
                 }

@@ -21,18 +21,19 @@ impl Codecs {
     /// Only newer Java clients know more.
     pub(crate) const CLASSIC: Self = Self(&[Encoding::Zlib]);
 
-    /// Makes the body readable with these codecs.
-    pub(crate) fn adapt(self, message: &mut Publish) {
-        if message.encoding == Encoding::Identity || self.0.contains(&message.encoding) {
-            return;
+    /// Makes the body readable with these codecs. Returns how many bytes that may have taken.
+    pub(crate) fn adapt(self, message: &mut Publish) -> usize {
+        if message.encoding != Encoding::Identity && !self.0.contains(&message.encoding) {
+            let encoding = std::mem::replace(&mut message.encoding, Encoding::Identity);
+            let Some(body) = decompress(encoding, &message.body) else {
+                message
+                    .properties
+                    .push((ENCODING_PROPERTY.to_owned(), format!("{encoding:?}").to_lowercase()));
+                return MAX_BODY_BYTES;
+            };
+            message.body = body.into();
         }
-        let encoding = std::mem::replace(&mut message.encoding, Encoding::Identity);
-        match decompress(encoding, &message.body) {
-            Some(body) => message.body = body.into(),
-            None => message
-                .properties
-                .push((ENCODING_PROPERTY.to_owned(), format!("{encoding:?}").to_lowercase())),
-        }
+        message.body.len()
     }
 }
 

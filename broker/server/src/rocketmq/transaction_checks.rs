@@ -110,8 +110,12 @@ impl ClientApi {
         let store_host = self.store_host();
         let resource = Resource { resource_namespace: String::new(), name: topic.to_string() };
         for HalfMessage { record, transaction, .. } in due {
-            let loaded =
-                self.inner.group.load_within(&[record], MAX_BODY_BYTES, usize::MAX, |_| ()).await.pop();
+            let loaded = self
+                .inner
+                .group
+                .load_within(&[record], MAX_BODY_BYTES, usize::MAX, |half| half.body.len())
+                .await
+                .pop();
             match loaded {
                 Some(Ok(stored)) if stored.publish.classic.is_some() => {
                     done.push(Check { transaction, asked: self.check_classic_transaction(stored).await });

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mainstay_consensus::Moment;
+use mainstay_record::EntryId;
 use mainstay_replica::{Clock, Input as ReplicaInput};
 use mainstay_storage::{DiskWork, LogEvent};
 
@@ -46,6 +47,15 @@ impl Broker {
             DiskWork::WriteLater => self.disk.retry_at = Some(context.now.plus(FULL_PAUSE)),
         }
         self.disk_changed(context);
+    }
+
+    /// The last entry in the files, while the log waits for disk space.
+    pub(crate) fn blocked_at(&self) -> Option<EntryId> {
+        self.disk.retry_at.and_then(|_| self.reader.log.written()).map(|(extent, _)| extent.last)
+    }
+
+    pub(crate) fn has_quarantine(&self) -> bool {
+        !self.reader.log.quarantined().is_empty()
     }
 
     fn begin_sync(&mut self, context: &mut Context<'_>) {

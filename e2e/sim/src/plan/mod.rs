@@ -205,6 +205,7 @@ impl Plan {
             topics: self.topics.clone(),
             max_attempts: self.max_attempts,
             disk_capacity: None,
+            classic_clients: 0,
             chaos: self.chaos,
             producer_gap: plan.producer_gap.max(self.producer_gap),
             ..plan

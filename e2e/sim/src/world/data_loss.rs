@@ -197,3 +197,26 @@ fn delete_files(disk: &MemFileSystem, folder: &str) -> std::io::Result<()> {
     }
     disk.sync_dir(folder)
 }
+
+impl World {
+    /// A broker never deletes a divergent tail to make room. After the faults, an administrator grows the volumes that
+    /// hold one.
+    pub(super) fn grow_volumes_for_quarantine(&self) {
+        if self.plan.disk_capacity.is_none() || self.now < self.plan.chaos {
+            return;
+        }
+        let Some((_, leader)) = self.leader() else { return };
+        let diverges = |last: mainstay_record::EntryId| {
+            last.index.0 > 0
+                && self
+                    .oracle
+                    .history(leader.last())
+                    .is_ok_and(|log| log.iter().all(|batch| batch.id() != last))
+        };
+        for (node, broker) in self.brokers() {
+            if broker.has_quarantine() || broker.blocked_at().is_some_and(diverges) {
+                self.machines[node].disk.set_capacity(None);
+            }
+        }
+    }
+}

@@ -138,6 +138,7 @@ impl World {
                 return false;
             }
             self.run_until(self.now + POLL_INTERVAL).await;
+            self.grow_volumes_for_quarantine();
         }
     }
 

@@ -50,19 +50,6 @@ impl ClientApi {
         Err(denied(request, &format!("has no {} permission on {}", action.as_str(), resource.owner())))
     }
 
-    /// Requires any right on the topic.
-    pub(super) fn require_some(&self, request: &Request, topic: &str) -> Result<(), Failure> {
-        let topic = Resource::Topic(topic);
-        let has_some = self.allows(request.user.as_ref(), |rights| {
-            Action::ALL.iter().any(|action| rights.allow(*action, topic))
-        });
-        if has_some {
-            Ok(())
-        } else {
-            Err(denied(request, &format!("has no permission on {}", topic.owner())))
-        }
-    }
-
     pub(super) fn require_admin(&self, request: &Request) -> Result<(), Failure> {
         let is_admin = self.allows(request.user.as_ref(), |rights| *rights == Rights::Admin);
         if is_admin { Ok(()) } else { Err(denied(request, "is not an administrator")) }

@@ -36,7 +36,13 @@ const MAX_IN_FLIGHT: usize = 256;
 /// Clients send a heartbeat every 30 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The time in which a client has to send or take so many bytes. They hold memory that others may wait for.
+/// A frame that is half read holds memory, so each part of it has to arrive in time.
+const PART_BYTES: usize = 256 << 10;
+const PART_TIMEOUT: Duration = Duration::from_secs(5);
+/// By then the client has long given up its request.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time in which a client has to take so many bytes.
 fn transfer_timeout(bytes: usize) -> Duration {
     Duration::from_secs(10) + Duration::from_micros(2 * bytes as u64)
 }
@@ -125,10 +131,12 @@ impl ClassicApi {
         let length = start.len() + Frame::remaining_length(start).map_err(invalid)?;
         let slot = Arc::clone(slots).acquire_owned().await.ok();
         let bytes = length + REQUEST_OVERHEAD;
-        let memory = self.inner.budget.requests.of(bytes).reserve(bytes).await;
+        let memory = timeout(MEMORY_TIMEOUT, self.inner.budget.requests.of(bytes).reserve(bytes)).await?;
         let mut frame = vec![0; length];
         frame[..start.len()].copy_from_slice(&start);
-        timeout(transfer_timeout(length), socket.read_exact(&mut frame[start.len()..])).await??;
+        for part in frame[start.len()..].chunks_mut(PART_BYTES) {
+            timeout(PART_TIMEOUT, socket.read_exact(part)).await??;
+        }
         Ok(Incoming {
             frame: Frame::decode(&frame.into()).map_err(invalid)?,
             bytes,

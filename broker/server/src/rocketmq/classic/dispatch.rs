@@ -39,7 +39,11 @@ pub(super) fn is_answered(request: &Frame, response: &Frame) -> bool {
 impl ClassicApi {
     /// On the broker that holds the connection.
     pub(super) async fn handle(&self, request: &mut Request, session: &Arc<Session>) -> Handled {
-        request.user = self.authenticate(request)?;
+        request.user = match self.authenticate(request) {
+            // RocketMQ's name server has no access control, so some clients do not sign this request.
+            Err(_) if request.code == GET_ROUTEINFO_BY_TOPIC => None,
+            user => user?,
+        };
         if request.fields.is_true("nsd") {
             return Err(refuse(
                 response::INVALID_PARAMETER,
@@ -57,7 +61,9 @@ impl ClassicApi {
             GET_BROKER_CLUSTER_INFO => return Ok(self.cluster_info(request)),
             CHECK_CLIENT_CONFIG => return self.check_subscription(request),
             HEART_BEAT => self.register(request, session).boxed(),
-            UNREGISTER_CLIENT => self.unregister(request, session).boxed(),
+            UNREGISTER_CLIENT => session.commits.handover(self.unregister(request, session)).boxed(),
+            UNLOCK_BATCH_MQ => session.commits.handover(own_leader()).boxed(),
+            UPDATE_CONSUMER_OFFSET => session.commits.commit(request, own_leader()).boxed(),
             SEND_REPLY_MESSAGE | SEND_REPLY_MESSAGE_V2 => self.reply(request).boxed(),
             SET_MESSAGE_REQUEST_MODE => self.relay_to_registries(request).boxed(),
             GET_CONSUMER_LIST_BY_GROUP | QUERY_ASSIGNMENT | GET_CONSUMER_CONNECTION_LIST => {

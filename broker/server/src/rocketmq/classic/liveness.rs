@@ -16,34 +16,54 @@ use super::exchange::{Ends, Failure, refuse};
 
 /// RocketMQ's limit, which is four heartbeats.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(120);
+/// A connection that has missed a heartbeat may have ended with its broker.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(40);
 /// A gRPC consumer counts as alive for this long after the end of its poll.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(10);
 
 type MemberId = (GroupName, String);
 
-/// The last heartbeat of each member, and the connection that it came by.
+/// The last heartbeats of each member.
 #[derive(Debug, Default)]
-pub(super) struct Heartbeats(Mutex<HashMap<MemberId, (Instant, Option<Ends>)>>);
+pub(super) struct Heartbeats(Mutex<HashMap<MemberId, LastHeard>>);
+
+#[derive(Debug)]
+struct LastHeard {
+    at: Instant,
+    /// A client has a connection to each broker group.
+    connections: HashMap<Ends, Instant>,
+}
+
+impl LastHeard {
+    fn new(at: Instant) -> Self {
+        Self { at, connections: HashMap::new() }
+    }
+}
 
 impl Heartbeats {
-    pub(super) fn note(&self, group: GroupName, client: String, ends: Ends) {
-        self.0.lock().insert((group, client), (Instant::now(), Some(ends)));
+    pub(super) fn note(&self, member: MemberId, ends: Ends) {
+        let (mut known, now) = (self.0.lock(), Instant::now());
+        let heard = known.entry(member).or_insert_with(|| LastHeard::new(now));
+        heard.at = now;
+        heard.connections.retain(|_, at| now < *at + CONNECTION_TIMEOUT);
+        heard.connections.insert(ends, now);
     }
 
-    pub(super) fn came_by_other(&self, group: &GroupName, client: &str, ends: Ends) -> bool {
-        self.0
-            .lock()
-            .get(&(group.clone(), client.to_owned()))
-            .is_some_and(|(_, last)| last.is_some_and(|last| last != ends))
+    /// Forgets a closed connection. Returns whether the member has another one.
+    pub(super) fn remains_after(&self, member: &MemberId, closed: Ends) -> bool {
+        self.0.lock().get_mut(member).is_some_and(|heard| {
+            heard.connections.remove(&closed);
+            !heard.connections.is_empty()
+        })
     }
 
     /// The members that have been silent for too long. Forgets all clients that are not among `members`.
     fn expired(&self, members: impl Iterator<Item = MemberId>, now: Instant) -> Vec<MemberId> {
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
-        known.extend(members.map(|id| before.remove_entry(&id).unwrap_or((id, (now, None)))));
-        known.iter().filter(|(_, (at, _))| *at + MEMBER_TIMEOUT <= now).map(|(id, _)| id.clone()).collect()
+        known.extend(members.map(|id| before.remove_entry(&id).unwrap_or((id, LastHeard::new(now)))));
+        known.iter().filter(|(_, heard)| heard.at + MEMBER_TIMEOUT <= now).map(|(id, _)| id.clone()).collect()
     }
 }
 

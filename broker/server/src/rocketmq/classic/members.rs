@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::ClassicApi;
 use super::callbacks::client_call;
-use super::exchange::{Failure, Handled, Request, ok, ok_json, refuse};
+use super::exchange::{Failure, Handled, Request, TIMEOUT, ok, ok_json, refuse};
 use super::names::client_id;
 use super::session::describe;
 use super::session::{Identity, Session};
@@ -73,8 +73,12 @@ impl ClassicApi {
         if self.inner.config.group == GroupId::METADATA {
             return first;
         }
+        // If the first one has used up the time, a little is left before the client gives up.
         let second = self
-            .relay(self.inner.config.group, &Request { received: Instant::now(), ..request.clone() })
+            .relay(
+                self.inner.config.group,
+                &Request { received: request.received + TIMEOUT / 10, ..request.clone() },
+            )
             .await;
         if first.as_ref().is_ok_and(|first| first.frame.code == response::SUCCESS) { second } else { first }
     }
@@ -116,7 +120,7 @@ impl ClassicApi {
             )
             .await?;
         }
-        self.inner.classic.heartbeats.note(group, client, request.ends);
+        self.inner.classic.heartbeats.note((group, client), request.ends);
         Ok(())
     }
 
@@ -125,9 +129,9 @@ impl ClassicApi {
         self.require(request, Action::Subscribe, Resource::Group(name))?;
         let (group, client): (GroupName, _) =
             (request.fields.required("consumerGroup")?, client_id(request.fields.text("clientID")?)?);
-        let has_reconnected = request.fields.is_true(DISCONNECTED)
-            && self.inner.classic.heartbeats.came_by_other(&group, &client, request.ends);
-        if !has_reconnected && self.classic_group(&group).await?.members.contains_key(&client) {
+        let remains = request.fields.is_true(DISCONNECTED)
+            && self.inner.classic.heartbeats.remains_after(&(group.clone(), client.clone()), request.ends);
+        if !remains && self.classic_group(&group).await?.members.contains_key(&client) {
             self.change_group(&group, GroupChange::Leave { client }, request.deadline()).await?;
         }
         Ok(ok().into())

@@ -32,12 +32,14 @@ const KEYS: &str = "KEYS";
 const TRACE_CONTEXT: &str = "TRACE_CONTEXT";
 /// Consumers derive the topic for replies from it.
 const CLUSTER: &str = "CLUSTER";
-/// Not stored: instructions that must not apply again if a consumer resends the message, and additions to a delivery.
-const TRANSIENT: [&str; 12] = [
-    "DELAY",
-    "TIMER_DELAY_SEC",
-    "TIMER_DELAY_MS",
-    "TIMER_DELIVER_MS",
+/// Clients write no trace of a message without it.
+pub(super) const REGION: (&str, &str) = ("MSG_REGION", "DefaultRegion");
+/// They decide the type of a message.
+const INSTRUCTIONS: [&str; 5] =
+    ["TRAN_MSG", "DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
+/// Not stored, because they concern only one send or one delivery.
+const TRANSIENT: [&str; 9] = [
+    REGION.0,
     "TRAN_MSG",
     "MIN_OFFSET",
     "MAX_OFFSET",
@@ -94,12 +96,15 @@ impl Envelope<'_> {
         };
         let mut instructions = "";
         for (name, value) in properties(sent.properties) {
+            if INSTRUCTIONS.contains(&name) {
+                instructions = sent.properties;
+            }
             match name {
                 UNIQUE_KEY => publish.message_id = value.to_owned(),
                 TAGS => publish.tag = Some(value.to_owned()),
                 KEYS => publish.keys = value.split(' ').map(str::to_owned).collect(),
                 TRACE_CONTEXT => publish.trace_context = Some(value.to_owned()),
-                _ if TRANSIENT.contains(&name) => instructions = sent.properties,
+                _ if TRANSIENT.contains(&name) => {}
                 _ => publish.properties.push((name.to_owned(), value.to_owned())),
             }
         }
@@ -228,6 +233,7 @@ impl MessageWriter<'_> {
             push("RETRY_TOPIC", message.original_topic());
         }
         push(CLUSTER, self.cluster);
+        push(REGION.0, REGION.1);
     }
 
     /// The response with these messages, which keeps only the memory that it needs.

@@ -1,15 +1,43 @@
 //! The offsets of queues and of consumer groups. Consumers commit every few seconds; only changes reach the log.
 
+use std::hash::BuildHasher;
 use std::ops::Range;
 
 use mainstay_messaging::classic::{GroupChange, TopicQueue};
 use mainstay_messaging::{GroupName, QueueOffset};
 use mainstay_record::Timestamp;
 use mainstay_remoting::{request, response};
+use tokio::sync::{Mutex, RwLock};
+use tokio::task::coop::unconstrained;
 
 use super::ClassicApi;
 use super::exchange::{Failure, Handled, Request, ok, refuse};
 use super::names::topic_deleted;
+
+/// Keeps the order of the one-way commits on a connection: among those of one queue, and before the client hands its
+/// queues over. Tokio's locks serve their waiters in order.
+#[derive(Debug, Default)]
+pub(super) struct CommitOrder {
+    handover: RwLock<()>,
+    lanes: [Mutex<()>; 32],
+}
+
+impl CommitOrder {
+    pub(super) async fn commit(&self, request: &Request, work: impl Future<Output = Handled>) -> Handled {
+        let queue = foldhash::fast::FixedState::default()
+            .hash_one(["topic", "queueId"].map(|name| request.fields.get(name)));
+        // Yielding before a lock would let a later request pass.
+        let locks =
+            futures::future::join(self.handover.read(), self.lanes[queue as usize % self.lanes.len()].lock());
+        let _locks = unconstrained(locks).await;
+        work.await
+    }
+
+    pub(super) async fn handover(&self, work: impl Future<Output = Handled>) -> Handled {
+        drop(unconstrained(self.handover.write()).await);
+        work.await
+    }
+}
 
 impl ClassicApi {
     pub(super) async fn consumer_offset(&self, request: &Request) -> Handled {

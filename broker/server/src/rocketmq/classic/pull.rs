@@ -14,8 +14,10 @@ use super::ClassicApi;
 use super::exchange::{Failure, Handled, Request, ok, refuse};
 use super::members::expression;
 use super::names::topic_deleted;
+use crate::memory::Reservation;
 use crate::rocketmq::compression::Codecs;
 use crate::rocketmq::filter::MessageFilter;
+use crate::rocketmq::limits::MAX_PROPERTY_BYTES;
 use crate::rocketmq::pull::accepts;
 
 /// Bits of `sysFlag`.
@@ -34,6 +36,7 @@ impl ClassicApi {
         let from = QueueOffset(request.fields.required::<i64>("queueOffset")?.max(0).unsigned_abs());
         let max = request.fields.required::<usize>("maxMsgNums")?.clamp(1, MAX_MESSAGES);
         let filter = Box::pin(self.begin_pull(request, &group, &queue, flags)).await?;
+        let _memory = self.reserve_filter(&filter)?;
         let pulled = loop {
             let (wanted, tags) = (queue.clone(), tags_of(&filter));
             let pulled = self
@@ -130,9 +133,22 @@ impl ClassicApi {
         Ok(ok().into())
     }
 
+    /// Reserves the memory of a filter, which may be much larger than the request that uses it.
+    pub(super) fn reserve_filter(&self, filter: &MessageFilter) -> Result<Option<Reservation>, Failure> {
+        let MessageFilter::Tags(Filter::Tags(tags)) = filter else { return Ok(None) };
+        let memory = self.inner.budget.polls.try_reserve(tags.iter().map(|tag| 2 * (64 + tag.len())).sum());
+        memory
+            .map(Some)
+            .ok_or_else(|| refuse(response::SYSTEM_BUSY, "the broker's memory for filters is used up"))
+    }
+
     pub(super) fn parse_filter(&self, expression: &Expression) -> Result<MessageFilter, Failure> {
         match expression {
             Expression::Sql(text) => Ok(MessageFilter::Sql(self.inner.filters.parse_sql(text)?)),
+            Expression::Tags(text) if text.len() > MAX_PROPERTY_BYTES => Err(refuse(
+                response::SUBSCRIPTION_PARSE_FAILED,
+                format!("the subscription is longer than {MAX_PROPERTY_BYTES} bytes"),
+            )),
             // Unlike gRPC, this protocol allows any character in a tag.
             Expression::Tags(text) => {
                 let tags: Vec<_> = text

@@ -32,18 +32,18 @@ impl ClassicApi {
         let is_built_in = name
             .strip_prefix(config.cluster.as_str())
             .is_some_and(|rest| ["", "_REPLY_TOPIC"].contains(&rest));
-        let topic = async {
-            self.require_some(request, name)?;
-            self.permitted_topic(request, name).await
-        };
-        match topic.await {
+        match self.permitted_topic(request, name).await {
             Ok(topic) => {
                 Ok(self
                     .route_with(request, READ_WRITE, |group| topic.queues_in(group, config.initial_groups())))
             }
-            Err(failure) if failure.code() == response::SYSTEM_ERROR => Err(failure),
+            Err(failure)
+                if matches!(failure.code(), response::SYSTEM_ERROR | response::SERVICE_NOT_AVAILABLE) =>
+            {
+                Err(failure)
+            }
             Err(_) if is_built_in => Ok(self.route_with(request, READ_WRITE, |_| 1)),
-            Err(failure) if failure.code() == response::NO_PERMISSION => Err(failure),
+
             Err(failure) => Err(refuse(
                 response::TOPIC_NOT_EXIST,
                 format!("No topic route info in name server for the topic: {name} ({failure})"),

@@ -22,7 +22,7 @@ use mainstay_remoting::{Frame, request, response};
 use super::ClassicApi;
 use super::dispatch::REPUBLISH;
 use super::exchange::{Ends, Failure, Handled, Request, ok, refuse};
-use super::message::{Envelope, PRODUCER_GROUP, UNIQUE_KEY, illegal};
+use super::message::{Envelope, PRODUCER_GROUP, REGION, UNIQUE_KEY, illegal};
 use super::relay::Executor;
 use super::session::Session;
 use crate::rocketmq::ClientApi;
@@ -157,7 +157,7 @@ impl ClassicApi {
             .with("msgId", ids)
             .with("queueId", envelope.queue.0)
             .with("queueOffset", first.offset().map_or(0, |offset| offset.0))
-            .with("MSG_REGION", "DefaultRegion")
+            .with(REGION.0, REGION.1)
             .with("TRACE_ON", true);
         if let Some(id) = property(sent_properties(request), UNIQUE_KEY) {
             frame.fields.push("transactionId", id);

@@ -2,8 +2,9 @@
 //!
 //! Invariant: success is reported only when the copy is committed, because the consumer then moves its offset on.
 
-use mainstay_messaging::classic::{Retry, record_at};
+use mainstay_messaging::classic::{Retry, TopicQueue, record_at};
 use mainstay_messaging::{Action, Command, ConsumerGroup, GroupName, MessageKind, Publish, TopicName};
+use mainstay_record::RecordId;
 use mainstay_remoting::message::OffsetId;
 use mainstay_remoting::response;
 
@@ -29,6 +30,7 @@ impl ClassicApi {
                 "the message at offset does not have the id originMsgId",
             ));
         }
+        self.require_delivered(request, &stored.publish, record_at(offset)).await?;
         let retry = Retry {
             delay_level: fields.required("delayLevel")?,
             max_reconsume_times: max_retries(fields.optional("maxReconsumeTimes")?, &group),
@@ -36,6 +38,26 @@ impl ClassicApi {
         self.propose(Command::Publish(retry.copy(stored.publish, &group.name, now())), request.deadline())
             .await?;
         Ok(ok().into())
+    }
+
+    /// Keeps a consumer from reading a message that was rolled back or recalled, or is not due yet.
+    async fn require_delivered(
+        &self,
+        request: &Request,
+        message: &Publish,
+        record: RecordId,
+    ) -> Result<(), Failure> {
+        let may_be_hidden =
+            matches!(message.kind, MessageKind::Transaction { .. } | MessageKind::Delay { .. })
+                && !message.topic.is_derived();
+        if !may_be_hidden || self.require_admin(request).is_ok() {
+            return Ok(());
+        }
+        let queue = TopicQueue { topic: message.topic.clone(), id: message.queue };
+        let offset = self.read(move |state| state.offset_of(&queue, record)).await?;
+        offset
+            .map(drop)
+            .ok_or_else(|| refuse(response::NO_PERMISSION, "the message at offset is not in its queue"))
     }
 
     /// Makes dead letters of messages for the retry topic that have no retry left. An orderly consumer retries in place,

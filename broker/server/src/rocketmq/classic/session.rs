@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::ClassicApi;
 use super::connection::Admission;
 use super::exchange::{Ends, Failure, Request, Response, refuse};
+use super::offsets::CommitOrder;
 use crate::listen::ConnectionHandle;
 use crate::memory::Reservation;
 
@@ -51,6 +52,7 @@ pub(super) struct Session {
     outgoing: mpsc::UnboundedSender<Outgoing>,
     unsent: Arc<Semaphore>,
     next_opaque: AtomicI32,
+    pub(super) commits: CommitOrder,
     unanswered: Mutex<HashMap<i32, oneshot::Sender<Frame>>>,
 }
 
@@ -65,6 +67,7 @@ impl Session {
             connection,
             outgoing,
             identity: Mutex::default(),
+            commits: CommitOrder::default(),
             unsent: Arc::new(Semaphore::new(MAX_UNSENT)),
             next_opaque: AtomicI32::new(0),
             unanswered: Mutex::default(),

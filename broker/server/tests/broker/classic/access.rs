@@ -11,7 +11,7 @@ async fn user(server: &Server, name: &'static str, grants: &[&str]) -> Classic {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_request_needs_a_signature_and_a_right() {
+async fn every_request_but_a_route_needs_a_signature_and_a_right() {
     let server = server::start_with(users::with_auth).await;
     server.create_topic_of(TopicKind::Mixed, "t", 1).await;
     let mut owner = user(&server, "owner", &["publish,subscribe:topic:*", "subscribe:group:g"]).await;
@@ -21,19 +21,15 @@ async fn every_request_needs_a_signature_and_a_right() {
     );
     let view = |offset| Frame::new(VIEW_MESSAGE_BY_ID).with("offset", offset);
     assert_eq!(owner.call(view(half)).await.code, NO_PERMISSION);
+    assert_eq!(owner.call(send_back(half, -1)).await.code, NO_PERMISSION);
     assert_eq!(owner.call(set(send("a", ""), "b", "new")).await.code, TOPIC_NOT_EXIST);
 
     let mut anonymous = Classic::connect(server.classic()).await;
+    anonymous.ok(on_queue(GET_ROUTEINFO_BY_TOPIC, "t")).await;
+    assert_eq!(anonymous.call(on_queue(GET_ROUTEINFO_BY_TOPIC, "%RETRY%new")).await.code, TOPIC_NOT_EXIST);
     let mut only_group = user(&server, "only-group", &["subscribe:group:g"]).await;
     let mut only_topic = user(&server, "only-topic", &["publish,subscribe:topic:*"]).await;
-    for request in [
-        send("a", ""),
-        pull("t", 0),
-        view(sent),
-        send_back(sent, 0),
-        end_transaction(half, 8),
-        on_queue(GET_ROUTEINFO_BY_TOPIC, "t"),
-    ] {
+    for request in [send("a", ""), pull("t", 0), view(sent), send_back(sent, 0), end_transaction(half, 8)] {
         for client in [&mut anonymous, &mut only_group] {
             assert_eq!(client.call(request.clone()).await.code, NO_PERMISSION, "{request:?}");
         }

@@ -63,6 +63,8 @@ async fn a_pull_is_never_filtered_by_an_outdated_subscription() {
     client.ok(send("b", "TAGS=b,n=2")).await;
     let pull = |kind, version: u64| pull("t", 0).with("expressionType", kind).with("subVersion", version);
     assert_eq!(client.call(pull("SQL92", 1)).await.code, SUBSCRIPTION_NOT_EXIST);
+    client.ok(subscribe("c", "TAG", &"a||".repeat(9000), 1)).await;
+    assert_eq!(client.call(pull("TAG", 1)).await.code, SUBSCRIPTION_PARSE_FAILED);
     client.ok(subscribe("c", "TAG", "a", 1)).await;
     assert_eq!(bodies(&client.ok(pull("TAG", 1)).await), ["a"]);
     assert_eq!(bodies(&client.ok(pull("TAG", 2)).await), ["a", "b"]);
@@ -83,6 +85,10 @@ async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
         client.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
         assert_eq!(client.members().await, json!(["a", "b"]));
     }
+    // Member `a` has a second connection, which ends as well.
+    let mut second = Classic::connect(servers[1].classic()).await;
+    second.ok(heartbeat("a")).await;
+    second.ok(on_queue(UNREGISTER_CLIENT, "t").with("clientID", "a").with("disconnected", true)).await;
     drop(b);
     a.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
     assert_eq!(a.members().await, json!(["a"]));
@@ -126,4 +132,16 @@ async fn only_the_latest_delivery_of_a_popped_message_can_be_acknowledged() {
     assert_eq!(client.call(settle(ACK_MESSAGE, &first)).await.code, NO_MESSAGE);
     client.ok(settle(ACK_MESSAGE, &second)).await;
     assert_eq!(number(&client.ok(on_queue(QUERY_CONSUMER_OFFSET, "t")).await, "offset"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commits_take_effect_in_order_and_before_a_member_leaves() {
+    let (_server, mut client) = start().await;
+    for request in [send("a", ""), commit(0)] {
+        client.ok(request).await;
+    }
+    let commits = [1, 0].map(|offset| Frame { kind: FrameKind::OneWay, ..commit(offset) }.encode());
+    client.stream.write_all(&commits.concat()).await.unwrap();
+    client.ok(Frame::new(UNREGISTER_CLIENT)).await;
+    assert_eq!(number(&client.ok(on_queue(QUERY_CONSUMER_OFFSET, "t")).await, "offset"), 0);
 }

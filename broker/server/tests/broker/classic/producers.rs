@@ -91,7 +91,8 @@ async fn a_delayed_message_comes_late_or_is_recalled() {
         .await;
     let before = std::time::Instant::now();
     client.ok(send("late", "DELAY=1")).await;
-    assert_eq!(bodies(&client.ok(held_pull("t", 0)).await), ["late"]);
+    let pulled = client.ok(held_pull("t", 0)).await;
+    assert_eq!((bodies(&pulled)[0], property(messages(&pulled)[0].properties, "DELAY")), ("late", Some("1")));
     assert!(before.elapsed().as_millis() >= 999);
     assert_eq!(server.group().query(|state| state.delayed_count()).await.unwrap(), 0);
 }

@@ -10,7 +10,7 @@ use mainstay_messaging::{
 use mainstay_proto::control::admin_server::Admin;
 use mainstay_proto::control::{DeleteConsumerGroupRequest, DeleteTopicRequest};
 use mainstay_record::GroupId;
-use mainstay_remoting::{WireError, body, response};
+use mainstay_remoting::{WireError, body, request, response};
 use serde_json::{Value, json};
 
 use crate::rocketmq::classic::ClassicApi;
@@ -56,6 +56,11 @@ impl ClassicApi {
 
     pub(super) async fn delete_topic(&self, request: &Request) -> Handled {
         let name: TopicName = request.fields.required("topic")?;
+        // A topic exists in all broker groups or in none. Tools that mean all of them tell the name server next.
+        if request.code == request::DELETE_TOPIC_IN_BROKER && self.inner.cluster.addresses().groups.len() > 1
+        {
+            return Ok(ok().into());
+        }
         if let Some(group) = name.retry_group().or_else(|| name.dead_letter_group()) {
             return match self.inner.catalog.group_or(group.as_str(), None, request.deadline()).await {
                 Ok(_) if self.inner.config.group == GroupId::METADATA => {
