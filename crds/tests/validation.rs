@@ -232,6 +232,9 @@ fn examples_are_valid() {
     let mut seen = 0;
     for entry in std::fs::read_dir(folder).expect("examples can be listed") {
         let path = entry.expect("entry").path();
+        if path.is_dir() {
+            continue;
+        }
         let text = std::fs::read_to_string(&path).expect("readable");
         let object: Value = serde_saphyr::from_str(&text).expect("YAML");
         if object["kind"] != "BrokerCluster" {

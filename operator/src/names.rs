@@ -30,6 +30,8 @@ pub const CREDENTIALS_LABEL: &str = "mainstay.dev/credentials";
 pub const CERTIFICATE_ANNOTATION: &str = "mainstay.dev/certificate-revision";
 
 pub const CLIENT_PORT: u16 = 8081;
+/// The port for clients of the classic remoting protocol.
+pub const CLASSIC_PORT: u16 = 9876;
 pub const INTERNAL_PORT: u16 = 8082;
 pub const HTTP_PORT: u16 = 8080;
 
@@ -72,6 +74,11 @@ pub fn broker(cluster: &str, group: u32, ordinal: u32) -> String {
 /// The headless Service that routes name. It leads to the cluster IPs of all brokers of the group.
 pub fn brokers(cluster: &str, group: u32) -> String {
     format!("{cluster}-{group}-brokers")
+}
+
+/// The Service that the routes of classic clients name.
+pub fn classic(cluster: &str, group: impl std::fmt::Display) -> String {
+    format!("{cluster}-{group}-classic")
 }
 
 pub fn secret(cluster: &str) -> String {

@@ -275,7 +275,7 @@ fn objects_have_no_unknown_fields() {
                 Kind::StatefulSet => typed::<StatefulSet>(&object.body),
             }
         }
-        assert_eq!(kinds["Service"], 2 + plan.groups as usize + 3 + 1);
+        assert_eq!(kinds["Service"], 2 + 2 * plan.groups as usize + 3 + 1);
     }
 }
 
@@ -335,4 +335,19 @@ fn secrets_are_mounted_so_that_kubernetes_updates_them() {
         assert!(mounts.iter().any(|mount| mount["mountPath"] == folder), "{mounts:?}");
     }
     assert!(mounts.iter().all(|mount| mount["subPath"].is_null()), "{mounts:?}");
+}
+
+#[test]
+fn existing_pods_get_the_classic_address_only_with_another_image() {
+    let address = |spec, existing: &Existing| {
+        first_group(spec, "broker:1", existing).1.body["spec"]["template"]["spec"]["containers"][0]["env"][1]
+            ["value"]
+            .clone()
+    };
+    let expected = "orders-{group}-classic.shop.svc:9876";
+    let old = Existing { image: Some("broker:0".to_owned()), ..Existing::default() };
+    assert_eq!(address(json!({}), &old), Value::Null);
+    assert_eq!(address(json!({ "image": "broker:2" }), &old), expected);
+    let new = Existing::of(&serde_json::from_value(new_set(json!({})).body).expect("is an object"));
+    assert_eq!(address(json!({}), &new), expected);
 }

@@ -27,7 +27,7 @@ const SPEC: &str = "  replicas: 3
 /// A change that restarts the brokers and does not affect the clients.
 const CHANGE: &str = r#"{"config":{"limits.max_delay":"200h"}}"#;
 /// The languages besides Python.
-const LANGUAGES: [&str; 3] = ["java", "node", "go"];
+const LANGUAGES: [&str; 4] = ["java", "node", "go", "classic-java4"];
 /// The longest time that a client may be without an acknowledgement. A client that tries an address where nobody
 /// answers waits longer: 3 s with Java, up to 20 s with others.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);

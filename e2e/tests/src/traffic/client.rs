@@ -76,6 +76,11 @@ impl Client {
             command.env("CLIENT_HOSTS", hosts);
         }
         command.arg(options.language);
+        let endpoint = &if options.language.starts_with("classic-") {
+            endpoint.replace(":8081", ":9876")
+        } else {
+            endpoint.to_owned()
+        };
         if let Some(user) = &options.user {
             command.args(user.options()?);
         }

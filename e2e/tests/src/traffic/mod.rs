@@ -28,7 +28,7 @@ pub struct TrafficOptions {
     /// Messages per second. With `None`, the producer sends as fast as it can.
     pub rate: Option<u32>,
     pub in_flight: u32,
-    /// The official client: `python`, `java`, `node`, `go` or `rust`.
+    /// The official client: a language of `e2e/clients/run`.
     pub language: &'static str,
     /// The user for producer and consumer, if the brokers require credentials.
     pub user: Option<Credentials>,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     Plan,
-    objects::{Kind, Object, port},
+    objects::{Kind, Object, client_ports},
 };
 use crate::names;
 
@@ -25,7 +25,7 @@ pub fn broker_services(plan: &Plan, group: u32) -> Vec<Object> {
     let service = |ordinal| {
         let spec = json!({ "spec": {
             "selector": { (POD_NAME_LABEL): names::pod(cluster, group, ordinal) },
-            "ports": [port("client", names::CLIENT_PORT)],
+            "ports": client_ports(),
         } });
         let name = names::broker(cluster, group, ordinal);
         Object::new(plan, Kind::Service, name, names::group_labels(cluster, group), spec)
@@ -45,15 +45,15 @@ pub fn route_name(plan: &Plan, group: u32, cluster_ips: &BTreeSet<String>) -> [O
     };
     let addresses: Vec<Value> = cluster_ips.iter().map(|ip| json!({ "ip": ip })).collect();
     [
-        object(
-            Kind::Service,
-            json!({ "spec": { "clusterIP": "None", "ports": [port("client", names::CLIENT_PORT)] } }),
-        ),
+        object(Kind::Service, json!({ "spec": { "clusterIP": "None", "ports": client_ports() } })),
         object(
             Kind::Endpoints,
             json!({ "subsets": [{
                 "addresses": addresses,
-                "ports": [{ "name": "client", "port": names::CLIENT_PORT, "protocol": "TCP" }],
+                "ports": [
+                    { "name": "client", "port": names::CLIENT_PORT, "protocol": "TCP" },
+                    { "name": "classic", "port": names::CLASSIC_PORT, "protocol": "TCP" },
+                ],
             }] }),
         ),
     ]

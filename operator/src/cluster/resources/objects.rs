@@ -86,7 +86,7 @@ pub fn supporting(plan: &Plan, domain: &str) -> Vec<Object> {
     let mut objects = vec![peers_service(plan), client_service(plan)];
     for group in 0..plan.groups {
         let labels = names::group_labels(cluster, group);
-        objects.push(group_service(plan, group));
+        objects.extend([group_service(plan, group), classic_service(plan, group)]);
         objects.push(Object::new(
             plan,
             Kind::PodDisruptionBudget,
@@ -117,7 +117,14 @@ pub(super) fn selector(cluster: &str, group: u32) -> Value {
     json!({ (names::CLUSTER_LABEL): cluster, (names::GROUP_LABEL): group.to_string() })
 }
 
-pub(super) fn port(name: &str, port: u16) -> Value {
+/// Pods do not name the classic port, because adding it to their template would restart them.
+pub(super) fn client_ports() -> Value {
+    let classic = names::CLASSIC_PORT;
+    let classic = json!({ "name": "classic", "port": classic, "targetPort": classic, "protocol": "TCP" });
+    json!([port("client", names::CLIENT_PORT), classic])
+}
+
+fn port(name: &str, port: u16) -> Value {
     json!({ "name": name, "port": port, "targetPort": name, "protocol": "TCP" })
 }
 
@@ -142,7 +149,7 @@ fn client_service(plan: &Plan) -> Object {
     let cluster = &plan.identity.name;
     let spec = json!({ "spec": {
         "selector": { (names::CLUSTER_LABEL): cluster },
-        "ports": [port("client", names::CLIENT_PORT)],
+        "ports": client_ports(),
     } });
     Object::new(plan, Kind::Service, cluster.clone(), names::cluster_labels(cluster), spec)
 }
@@ -156,7 +163,21 @@ fn group_service(plan: &Plan, group: u32) -> Object {
             (names::GROUP_LABEL): group.to_string(),
             (names::ROUTABLE_LABEL): "true",
         },
-        "ports": [port("client", names::CLIENT_PORT)],
+        "ports": client_ports(),
     } });
     Object::new(plan, Kind::Service, names::group(cluster, group), names::group_labels(cluster, group), spec)
+}
+
+/// The Service in the routes of classic clients. They use only one address of a name, so it leads to all ready brokers
+/// of the group.
+fn classic_service(plan: &Plan, group: u32) -> Object {
+    let cluster = &plan.identity.name;
+    let spec = json!({ "spec": { "selector": selector(cluster, group), "ports": client_ports() } });
+    Object::new(
+        plan,
+        Kind::Service,
+        names::classic(cluster, group),
+        names::group_labels(cluster, group),
+        spec,
+    )
 }

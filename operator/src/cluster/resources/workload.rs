@@ -19,6 +19,8 @@ use crate::names;
 pub const USER: i64 = 65_532;
 /// Name of the volume that holds the configuration file and the token.
 const CONFIG_VOLUME: &str = "config";
+/// Tells brokers the addresses for classic clients. Older brokers would refuse them in the configuration file.
+const CLASSIC_ADDRESS: &str = "MAINSTAY_CLASSIC_ADDRESS";
 
 /// The parts of an existing StatefulSet that the new version must respect.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,6 +38,7 @@ pub struct Existing {
     /// Annotations of its pod template that others have added, for example with `kubectl rollout restart`.
     pub foreign_annotations: BTreeMap<String, String>,
     pub replicas: Option<u32>,
+    pub has_classic_address: bool,
     /// The revision of its pod template, once the StatefulSet controller has observed that.
     pub revision: Option<String>,
     pub equal_revisions: EqualRevisions,
@@ -64,6 +67,7 @@ impl Existing {
         let spec = &stateful_set.data["spec"];
         let template = &spec["template"];
         let text = |value: &Value| value.as_str().map(str::to_owned);
+        let environment = template["spec"]["containers"][0]["env"].as_array();
         let volumes = template["spec"]["volumes"].as_array();
         let config = volumes.into_iter().flatten().find(|volume| volume["name"] == CONFIG_VOLUME);
         let sources = config.and_then(|config| config["projected"]["sources"].as_array());
@@ -78,6 +82,10 @@ impl Existing {
                 .filter_map(|(key, value)| Some((key.clone(), text(value)?)))
                 .collect(),
             replicas: spec["replicas"].as_u64().and_then(|pods| u32::try_from(pods).ok()),
+            has_classic_address: environment
+                .into_iter()
+                .flatten()
+                .any(|variable| variable["name"] == CLASSIC_ADDRESS),
             revision: revisions::newest(stateful_set),
             equal_revisions: EqualRevisions::read(stateful_set.annotations()),
             volume_claim_templates: Some(spec["volumeClaimTemplates"].clone()).filter(Value::is_array),
@@ -126,7 +134,19 @@ pub fn stateful_set(
     for (key, value) in &existing.foreign_annotations {
         object.body["spec"]["template"]["metadata"]["annotations"][key] = json!(value);
     }
+    // Pods of an older operator get it with their next image, which restarts them anyway.
+    if existing.has_classic_address || existing.image.as_deref() != Some(image) {
+        add_classic_address(plan, &mut object.body["spec"]["template"]);
+    }
     Ok(object)
+}
+
+fn add_classic_address(plan: &Plan, template: &mut Value) {
+    let service = names::classic(&plan.identity.name, "{group}");
+    let address = format!("{service}.{}.svc:{}", plan.identity.namespace, names::CLASSIC_PORT);
+    if let Some(environment) = template["spec"]["containers"][0]["env"].as_array_mut() {
+        environment.push(json!({ "name": CLASSIC_ADDRESS, "value": address }));
+    }
 }
 
 /// The pod template with this ConfigMap, whose content has this hash.
