@@ -2,6 +2,8 @@
 
 use serde::Deserialize;
 
+use crate::history::Protocol;
+
 #[derive(Debug, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub(crate) enum Line {
@@ -17,6 +19,8 @@ pub(crate) struct Start {
     pub(crate) client: String,
     pub(crate) boot: String,
     pub(crate) topic: String,
+    #[serde(default)]
+    pub(crate) protocol: Protocol,
     #[serde(default)]
     pub(crate) group: Option<String>,
     #[serde(default)]

@@ -110,6 +110,16 @@ pub enum Role {
     },
 }
 
+/// The protocol of a client. It decides what the broker guarantees.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    #[default]
+    Grpc,
+    /// Sends are not deduplicated, and consumers commit offsets instead of acknowledging messages.
+    Classic,
+}
+
 /// The client that wrote a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Client {
@@ -177,6 +187,11 @@ pub struct Position {
 }
 
 impl Position {
+    /// Whether it is in the retry topic of a classic consumer group.
+    pub(crate) fn is_retry(&self) -> bool {
+        self.queue.as_deref().is_some_and(|queue| queue.starts_with("%RETRY%"))
+    }
+
     /// The name of the broker, as routes have it. All replicas of a broker group have the same name.
     pub(crate) fn broker(&self) -> Option<&str> {
         self.queue.as_deref()?.rsplit_once('/').map(|(broker, _)| broker)
@@ -260,6 +275,7 @@ pub struct Recall {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     pub client: Client,
+    pub protocol: Protocol,
     pub sends: Vec<Send>,
     pub receives: Vec<Receive>,
     pub deliveries: Vec<Delivery>,
@@ -277,6 +293,7 @@ impl History {
     pub fn new(client: Client) -> Self {
         Self {
             client,
+            protocol: Protocol::Grpc,
             sends: Vec::new(),
             receives: Vec::new(),
             deliveries: Vec::new(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 pub use history::{
     Ack, Change, Client, Decision, Delivery, Filter, History, Interval, Kind, Moment, Order, Outcome,
-    Position, Recall, Receipt, Receive, Role, Send, Settlement, Verdict,
+    Position, Protocol, Recall, Receipt, Receive, Role, Send, Settlement, Verdict,
 };
 pub use reader::ReadError;
 pub use report::{GroupReport, Report, Violation};

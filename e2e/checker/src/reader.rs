@@ -92,7 +92,7 @@ impl Reader {
             None => Role::Producer,
         };
         let client = Client { name: start.client, clock: start.boot, topic: start.topic, role };
-        Self { history: History::new(client), calls: BTreeMap::new() }
+        Self { history: History { protocol: start.protocol, ..History::new(client) }, calls: BTreeMap::new() }
     }
 
     fn add(&mut self, line: Line) -> Result<(), String> {

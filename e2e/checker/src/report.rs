@@ -29,7 +29,7 @@ pub struct GroupReport {
     pub received: u64,
     /// Distinct messages whose send had no known outcome.
     pub received_unknown: u64,
-    /// Further deliveries of the same stored message.
+    /// Further deliveries of the same stored message. In a classic group, deliveries after a failure.
     pub redeliveries: u64,
     /// Additional stored copies of the same message.
     pub duplicates: u64,
@@ -169,6 +169,12 @@ pub enum Violation {
     NewMessageInRedelivery { group: String, id: String, failed: String },
     #[error("{id} was delivered to group {group} as attempt {attempt}, but at most {max} are allowed")]
     TooManyAttempts { group: String, id: String, attempt: u32, max: u32 },
+    #[error(
+        "{id} at {position} was delivered to group {group} as attempt {attempt}, but no such retry was due"
+    )]
+    RetryWithoutFailure { group: String, id: String, position: Position, attempt: u32 },
+    #[error("lost: {id} failed in group {group} at attempt {attempt} and never came again")]
+    RetryMissing { group: String, id: String, attempt: u32 },
     #[error("{id} became a dead letter of group {group} too early, after attempt {attempts} of {max}")]
     DeadLetterTooEarly { group: String, id: String, attempts: u32, max: u32 },
     #[error("{id} is in the dead-letter queue of group {group} more than once, at {}", list(positions))]

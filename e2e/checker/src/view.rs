@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::Options;
 use crate::history::{
-    Ack, Change, Decision, Delivery, Filter, History, Interval, Moment, Order, Outcome, Position, Recall,
-    Role, Send,
+    Ack, Change, Decision, Delivery, Filter, History, Interval, Moment, Order, Outcome, Position, Protocol,
+    Recall, Role, Send,
 };
 use crate::report::{Report, Violation};
 
@@ -43,6 +43,7 @@ pub(crate) struct DeadLetters<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Sent<'a> {
     pub(crate) send: &'a Send,
+    pub(crate) protocol: Protocol,
     pub(crate) clock: &'a str,
 }
 
@@ -87,6 +88,8 @@ pub(crate) struct Changed<'a> {
 
 #[derive(Default)]
 pub(crate) struct GroupView<'a> {
+    /// Of each of its consumers.
+    protocols: Vec<Protocol>,
     /// The group has FIFO order.
     pub(crate) is_ordered: bool,
     pub(crate) max_attempts: Option<u32>,
@@ -162,6 +165,7 @@ impl<'a> TopicView<'a> {
         for (number, history) in histories.iter().enumerate() {
             if let Role::Consumer { group, filter, order, max_attempts } = &history.client.role {
                 let group = self.groups.entry(group).or_default();
+                group.protocols.push(history.protocol);
                 group.filters.push(filter);
                 group.is_ordered |= *order == Order::Fifo;
                 group.max_attempts = group.max_attempts.or(*max_attempts);
@@ -204,7 +208,7 @@ impl<'a> TopicView<'a> {
                 Outcome::Failed(_) => report.failed += 1,
                 Outcome::Unknown(_) => report.unknown += 1,
             }
-            let sent = Sent { send, clock: &history.client.clock };
+            let sent = Sent { send, protocol: history.protocol, clock: &history.client.clock };
             if self.sends.insert(&send.id, sent).is_some() {
                 report.violations.push(Violation::IdReused { id: send.id.clone() });
             }
@@ -244,6 +248,10 @@ impl<'a> GroupView<'a> {
             is_refused: !receive.outcome.is_possible(),
             clock,
         }));
+    }
+
+    pub(crate) fn is_classic(&self) -> bool {
+        self.protocols.iter().all(|protocol| *protocol == Protocol::Classic)
     }
 
     pub(crate) fn expects(&self, send: &Send) -> bool {

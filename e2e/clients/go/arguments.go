@@ -48,6 +48,10 @@ type arguments struct {
 	restTimes     int
 	giveBack      time.Duration
 	giveBackTimes int
+
+	// Only the program in ../classic uses these.
+	sendUntil string
+	broadcast bool
 }
 
 // parts parses several command lines with + between them. They run at the same time.
@@ -142,6 +146,8 @@ func (a *arguments) options() *flag.FlagSet {
 	options.IntVar(&a.restTimes, "rest-times", 1, "")
 	seconds(&a.giveBack, "give-back", 0)
 	options.IntVar(&a.giveBackTimes, "give-back-times", 1, "")
+	options.StringVar(&a.sendUntil, "send-until", "", "file")
+	options.BoolVar(&a.broadcast, "broadcast", false, "")
 	return options
 }
 

@@ -4,22 +4,19 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import org.apache.rocketmq.client.apis.ClientConfiguration;
-import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
-import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
 
-/** The command line. */
+/** The command line, also of the programs in ../classic. */
 final class Arguments {
     private static final Set<String> COMMANDS = Set.of("produce", "consume", "smoke", "scenario");
     private static final Set<String> COMMON = Set.of("endpoints", "topic", "group", "name", "tls", "start-timeout",
         "access-key", "secret-key");
-    private static final Set<String> SWITCHES = Set.of("tls", "sql");
+    private static final Set<String> SWITCHES = Set.of("tls", "sql", "broadcast");
     private static final Set<String> RECEIVING = Set.of("invisible", "batch", "wait", "filter");
     private static final Set<String> HISTORY = Set.of("history", "progress", "count", "in-flight");
     private static final Map<String, Set<String>> OWN = Map.of(
-        "produce", Set.of("rate", "size", "type", "delay"),
+        "produce", Set.of("rate", "size", "type", "delay", "send-until"),
         "consume", Set.of("kind", "until-idle", "idle-after", "duration", "give-back", "give-back-times", "rest", "rest-times",
-            "order", "max-attempts", "sql", "wants"),
+            "order", "max-attempts", "sql", "wants", "broadcast"),
         "smoke", Set.of(),
         "scenario", Set.of("access-endpoints"));
 
@@ -134,17 +131,5 @@ final class Arguments {
 
     boolean has(String name) {
         return values.containsKey(name);
-    }
-
-    /** Configuration with the credentials from the command line, if there are any. Scenarios have their own users. */
-    ClientConfiguration configuration() {
-        ClientConfigurationBuilder builder = ClientConfiguration.newBuilder()
-            .setEndpoints(values.get("endpoints"))
-            .enableSsl(has("tls"));
-        if (has("access-key") && !command.equals("scenario")) {
-            builder.setCredentialProvider(
-                new StaticSessionCredentialsProvider(values.get("access-key"), values.get("secret-key")));
-        }
-        return builder.build();
     }
 }

@@ -89,7 +89,7 @@ final class Consume {
 
     private SimpleConsumer simple(List<Thread> threads) throws ClientException {
         SimpleConsumer consumer = ClientServiceProvider.loadService().newSimpleConsumerBuilder()
-            .setClientConfiguration(arguments.configuration())
+            .setClientConfiguration(Configuration.of(arguments))
             .setConsumerGroup(arguments.text("group", null))
             .setSubscriptionExpressions(subscription())
             .setAwaitDuration(Duration.ofSeconds(arguments.whole("wait", 5)))
@@ -108,7 +108,7 @@ final class Consume {
     /** The library acknowledges messages by itself and does not report the result. */
     private Closeable push() throws ClientException {
         return ClientServiceProvider.loadService().newPushConsumerBuilder()
-            .setClientConfiguration(arguments.configuration())
+            .setClientConfiguration(Configuration.of(arguments))
             .setConsumerGroup(arguments.text("group", null))
             .setSubscriptionExpressions(subscription())
             .setConsumptionThreadCount(arguments.whole("in-flight", 8))

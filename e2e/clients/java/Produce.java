@@ -49,7 +49,7 @@ final class Produce {
 
     private Producer create() throws ClientException {
         ProducerBuilder builder = ClientServiceProvider.loadService().newProducerBuilder()
-            .setClientConfiguration(arguments.configuration()).setTopics(arguments.topic());
+            .setClientConfiguration(Configuration.of(arguments)).setTopics(arguments.topic());
         kind.prepare(builder);
         return builder.build();
     }

@@ -33,13 +33,13 @@ final class Smoke {
     private void run(Stop stop) throws Exception {
         ClientServiceProvider provider = ClientServiceProvider.loadService();
         SimpleConsumer consumer = Starting.retry(arguments.startTimeout(), () -> provider.newSimpleConsumerBuilder()
-            .setClientConfiguration(arguments.configuration())
+            .setClientConfiguration(Configuration.of(arguments))
             .setConsumerGroup(arguments.text("group", "smoke-" + run))
             .setSubscriptionExpressions(Map.of(arguments.topic(), FilterExpression.SUB_ALL))
             .setAwaitDuration(Duration.ofSeconds(arguments.whole("wait", 5)))
             .build());
         Producer producer = provider.newProducerBuilder()
-            .setClientConfiguration(arguments.configuration()).setTopics(arguments.topic()).build();
+            .setClientConfiguration(Configuration.of(arguments)).setTopics(arguments.topic()).build();
         for (int number = 0; number < MESSAGES; number++) {
             String body = "smoke-" + run + "-" + number;
             Message message = provider.newMessageBuilder().setTopic(arguments.topic())

@@ -89,7 +89,7 @@ final class Stage {
     Producer producer(TransactionChecker checker) throws Exception {
         return start(() -> {
             var builder = PROVIDER.newProducerBuilder()
-                .setClientConfiguration(arguments.configuration()).setTopics(topic);
+                .setClientConfiguration(Configuration.of(arguments)).setTopics(topic);
             return (checker == null ? builder : builder.setTransactionChecker(checker)).build();
         });
     }
@@ -103,12 +103,12 @@ final class Stage {
     }
 
     SimpleConsumer consumer(FilterExpression expression) throws Exception {
-        return consumer(arguments.configuration(), topic, group, expression);
+        return consumer(Configuration.of(arguments), topic, group, expression);
     }
 
     /** A consumer of the dead-letter queue. */
     SimpleConsumer deadLetters() throws Exception {
-        return consumer(arguments.configuration(), "%DLQ%" + group, group + "-reader", FilterExpression.SUB_ALL);
+        return consumer(Configuration.of(arguments), "%DLQ%" + group, group + "-reader", FilterExpression.SUB_ALL);
     }
 
     SimpleConsumer consumer(ClientConfiguration configuration, String topic, String group, FilterExpression expression)
@@ -119,7 +119,7 @@ final class Stage {
     }
 
     void push(MessageListener listener) throws Exception {
-        start(() -> PROVIDER.newPushConsumerBuilder().setClientConfiguration(arguments.configuration())
+        start(() -> PROVIDER.newPushConsumerBuilder().setClientConfiguration(Configuration.of(arguments))
             .setConsumerGroup(group).setSubscriptionExpressions(Map.of(topic, FilterExpression.SUB_ALL))
             .setMessageListener(listener).build());
     }

@@ -9,10 +9,8 @@ use mainstay_proto::control::{
 };
 use tonic::transport::{Channel, Endpoint};
 
+use crate::classic::is_classic;
 use crate::scenarios::{DEFAULT_ATTEMPTS, RETRY_DELAY, Scenario};
-
-/// Queues of every topic. This is also the number of priorities in a topic with priorities.
-const QUEUES: u32 = 16;
 
 /// A connection to the internal port of a broker that needs no secret there.
 #[derive(Debug, Clone)]
@@ -31,6 +29,10 @@ impl Admin {
         let name = format!("{prefix}-{}", scenario.name);
         self.topic(&name, scenario).await.with_context(|| format!("create topic {name}"))?;
         self.group(&name, scenario.order, scenario.attempts).await?;
+        if scenario.needs_credentials && is_classic(prefix) {
+            // Without a route, a classic client would not even try to send to it.
+            self.topic(&format!("{name}-foreign"), scenario).await?;
+        }
         if scenario.dead_letters {
             // On a busy machine, several answers in a row may be lost.
             self.group(&format!("{name}-reader"), DeliveryOrder::Concurrent, DEFAULT_ATTEMPTS).await?;
@@ -67,8 +69,12 @@ impl Admin {
     }
 
     async fn topic(&self, name: &str, scenario: &Scenario) -> Result<()> {
-        let topic =
-            Topic { name: name.to_owned(), r#type: scenario.topic.into(), queues: QUEUES, revision: 0 };
+        let topic = Topic {
+            name: name.to_owned(),
+            r#type: scenario.topic.into(),
+            queues: scenario.queues,
+            revision: 0,
+        };
         self.client.clone().create_topic(CreateTopicRequest { topic: Some(topic) }).await?;
         Ok(())
     }

@@ -1,13 +1,13 @@
 //! A broker process on this machine.
 
 use std::fs::OpenOptions;
-use std::net::TcpListener;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::{Child, Command};
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -17,21 +17,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ports {
     pub(crate) client: u16,
+    pub(crate) classic: u16,
     pub(crate) internal: u16,
     pub(crate) http: u16,
 }
 
 impl Ports {
-    /// Lets the system choose free ports and releases them for the broker.
-    pub(crate) fn choose() -> Result<Self> {
-        let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
-        let http = TcpListener::bind("127.0.0.1:0")?;
-        let [client, internal] = &listeners;
-        Ok(Self {
-            client: client.local_addr()?.port(),
-            internal: internal.local_addr()?.port(),
-            http: http.local_addr()?.port(),
-        })
+    /// Lets the system choose free ports, and reserves them for as long as the sockets live. Otherwise one of the many
+    /// clients could take a port while its broker is down. The sockets do not listen, so the broker can.
+    pub(crate) fn reserve() -> Result<(Self, Vec<TcpSocket>)> {
+        let mut sockets = Vec::new();
+        let mut port = || {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+            let port = socket.local_addr()?.port();
+            sockets.push(socket);
+            anyhow::Ok(port)
+        };
+        let ports = Self { client: port()?, classic: port()?, internal: port()?, http: port()? };
+        Ok((ports, sockets))
     }
 }
 
@@ -53,11 +58,11 @@ impl Broker {
     /// # Errors
     /// If it ends or does not listen in time. The error names the log file.
     pub(crate) async fn dev(program: &Path, folder: &Path, name: &str, options: &[&str]) -> Result<Self> {
-        let ports = Ports::choose()?;
+        let (ports, _reserved) = Ports::reserve()?;
         let mut command = Command::new(program);
         command
             .args(["dev", "--listen", &address(ports.client), "--internal", &address(ports.internal)])
-            .args(["--http", &address(ports.http), "--data"])
+            .args(["--classic", &address(ports.classic), "--http", &address(ports.http), "--data"])
             .arg(folder.join(name))
             .args(options);
         Self::start(command, ports, &folder.join(format!("{name}.log"))).await
@@ -93,7 +98,7 @@ impl Broker {
 
     async fn wait_listening(&mut self) -> Result<()> {
         let began = Instant::now();
-        for port in [self.ports.client, self.ports.internal] {
+        for port in [self.ports.client, self.ports.classic, self.ports.internal] {
             while TcpStream::connect(address(port)).await.is_err() {
                 let ended = self.child.try_wait()?;
                 ensure!(ended.is_none(), "the broker ended ({ended:?}); see {}", self.log.display());

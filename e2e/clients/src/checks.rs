@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use mainstay_checker::{History, Moment, Options, Outcome, Report, check_with, longest_pause};
+use mainstay_checker::{History, Moment, Options, Outcome, Report, Violation, check_with, longest_pause};
 
 use crate::lateness;
 use crate::launcher::Figures;
@@ -18,10 +18,43 @@ const MIN_EVENTS: u64 = 5;
 pub(crate) struct Files {
     pub(crate) producer: PathBuf,
     pub(crate) consumer: PathBuf,
+    pub(crate) second_member: Option<PathBuf>,
     /// A consumer of another group that reads the dead-letter queue.
     pub(crate) reader: Option<PathBuf>,
     /// A producer whose right to send was revoked before the kill.
     pub(crate) revoked_producer: Option<PathBuf>,
+}
+
+impl Files {
+    /// The producer comes first, then the consumer, then the reader if there is one.
+    fn read(&self) -> Result<Vec<History>> {
+        let optional = [&self.reader, &self.second_member, &self.revoked_producer].into_iter().flatten();
+        [&self.producer, &self.consumer]
+            .into_iter()
+            .chain(optional)
+            .map(|path| Ok(History::read(path)?))
+            .collect()
+    }
+
+    /// Whether the checker would miss nothing if the consumers ended now.
+    pub(crate) fn has_all_arrived(&self) -> bool {
+        let Ok(mut histories) = self.read() else { return false };
+        let now = Moment::now();
+        for history in &mut histories {
+            let is_reader = history.client.topic.starts_with("%DLQ%");
+            history.drained = Some(Moment(now.0 + u64::from(is_reader)));
+        }
+        !check_with(&histories, &Options::default()).violations.iter().any(|violation| {
+            matches!(
+                violation,
+                Violation::Lost { .. }
+                    | Violation::Gap { .. }
+                    | Violation::ReceiptMismatch { .. }
+                    | Violation::RetryMissing { .. }
+                    | Violation::DeadLetterMissing { .. }
+            )
+        })
+    }
 }
 
 /// The observations, as figures and as text.
@@ -36,11 +69,12 @@ pub(crate) struct Summary {
 /// # Errors
 /// With the first violations, or with the event that is missing.
 pub(crate) fn check(workload: &Workload, files: &Files, killed_at: Moment, enough: u64) -> Result<Summary> {
-    let read = |path: &PathBuf| Ok::<_, anyhow::Error>(History::read(path)?);
-    let producer = read(&files.producer)?;
-    let mut histories = vec![producer.clone(), read(&files.consumer)?];
-    for path in [&files.reader, &files.revoked_producer].into_iter().flatten() {
-        histories.push(read(path)?);
+    let histories = files.read()?;
+    if let Some(second_member) = &files.second_member {
+        for member in [&histories[1], &History::read(second_member)?] {
+            let worked = member.deliveries.iter().any(|delivery| delivery.at > killed_at);
+            ensure!(worked, "{} received nothing after the kill", member.client.name);
+        }
     }
     if files.reader.is_some() {
         let [group, reader] = [1, 2].map(|number: usize| histories[number].drained);
@@ -61,7 +95,7 @@ pub(crate) fn check(workload: &Workload, files: &Files, killed_at: Moment, enoug
     if let Some(revoked_producer) = &files.revoked_producer {
         text.push_str(&check_refusals(revoked_producer, killed_at)?);
     }
-    let pause = longest_pause(&[producer]).map(|pause| pause.length());
+    let pause = longest_pause(&histories[..1]).map(|pause| pause.length());
     if let Some(pause) = pause {
         text.push_str(&format!(", longest pause {:.1} s", pause.as_secs_f64()));
     }
@@ -92,7 +126,7 @@ fn check_evidence(
             ensure!(group.redeliveries > MIN_EVENTS, "only {} messages were redelivered", group.redeliveries);
         }
         Evidence::Filtering => {
-            let filtered_out = report.acknowledged.saturating_sub(group.received);
+            let filtered_out = report.acknowledged.saturating_sub(group.received - group.received_unknown);
             ensure!(group.received > enough / 2, "only {} messages matched the filter", group.received);
             ensure!(filtered_out > enough / 2, "only {filtered_out} messages were filtered out");
         }

@@ -1,5 +1,4 @@
-//! Three broker processes of one group in mode `Raft`, behind one address. Each can be killed. Clients need
-//! credentials.
+//! Three broker processes of one group in mode `Raft`, behind one address for each protocol. Each can be killed.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::control::{Role, StatusRequest, StatusResponse};
+use tokio::net::TcpSocket;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::broker::{Broker, Ports, address};
@@ -17,6 +17,15 @@ const MEMBERS: usize = 3;
 const CALL_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// What the brokers let clients do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Policy {
+    /// Clients need credentials, and topics must exist.
+    Strict,
+    /// As with a `dev` broker: no credentials, and the first send creates a topic.
+    Open,
+}
+
 #[derive(Debug)]
 pub(crate) struct Cluster {
     brokers: Vec<Option<Broker>>,
@@ -25,19 +34,23 @@ pub(crate) struct Cluster {
     program: PathBuf,
     folder: PathBuf,
     proxy: Proxy,
+    classic_proxy: Proxy,
+    _reserved: Vec<Vec<TcpSocket>>,
 }
 
 impl Cluster {
     /// Starts new brokers with their files in `folder`.
-    pub(crate) async fn start(program: &Path, folder: &Path) -> Result<Self> {
-        let ports = (0..MEMBERS).map(|_| Ports::choose()).collect::<Result<Vec<_>>>()?;
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let route = address(listener.local_addr()?.port());
-        for (number, own) in ports.iter().enumerate() {
-            let text = config(number, own, &ports, &folder.join(name(number)), &route);
+    pub(crate) async fn start(program: &Path, folder: &Path, policy: Policy) -> Result<Self> {
+        let (ports, reserved): (Vec<_>, Vec<_>) =
+            (0..MEMBERS).map(|_| Ports::reserve()).collect::<Result<_>>()?;
+        let listener = || TcpListener::bind("127.0.0.1:0");
+        let proxy = Proxy::open(listener()?, ports.iter().map(|ports| ports.client).collect()).await?;
+        let classic_proxy =
+            Proxy::open(listener()?, ports.iter().map(|ports| ports.classic).collect()).await?;
+        for number in 0..MEMBERS {
+            let text = config(number, &ports, &folder.join(name(number)), [&proxy, &classic_proxy], policy);
             std::fs::write(config_path(folder, number), text)?;
         }
-        let proxy = Proxy::open(listener, ports.iter().map(|ports| ports.client).collect()).await?;
         let channel = |ports: &Ports| {
             let endpoint = Endpoint::from_shared(format!("http://{}", address(ports.internal)))?;
             Ok(endpoint.connect_timeout(CALL_TIMEOUT).connect_lazy())
@@ -50,6 +63,8 @@ impl Cluster {
             program: program.to_owned(),
             folder: folder.to_owned(),
             proxy,
+            classic_proxy,
+            _reserved: reserved,
         };
         cluster.start_missing().await?;
         Ok(cluster)
@@ -76,9 +91,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// The address for clients.
+    /// The address for gRPC clients.
     pub(crate) fn endpoint(&self) -> String {
         address(self.proxy.port)
+    }
+
+    /// The address for classic clients.
+    pub(crate) fn classic_endpoint(&self) -> String {
+        address(self.classic_proxy.port)
     }
 
     pub(crate) fn internal(&self, number: usize) -> String {
@@ -120,7 +140,9 @@ fn config_path(folder: &Path, number: usize) -> PathBuf {
     folder.join(format!("{}.toml", name(number)))
 }
 
-fn config(number: usize, own: &Ports, all: &[Ports], data: &Path, route: &str) -> String {
+fn config(number: usize, all: &[Ports], data: &Path, proxies: [&Proxy; 2], policy: Policy) -> String {
+    let own = all[number];
+    let [route, classic_route] = proxies.map(|proxy| address(proxy.port));
     let members: Vec<String> = all
         .iter()
         .enumerate()
@@ -138,21 +160,29 @@ data = "{data}"
 mode = "raft"
 
 [auth]
-enabled = true
+enabled = {auth}
+
+[topics]
+auto_create = {auto_create}
 
 [listen]
 client = "{client}"
+classic = "{classic}"
 internal = "{internal}"
 http = "{http}"
 
 [[groups]]
 id = 0
 address = "{route}"
+classic_address = "{classic_route}"
 members = [{members}]
 "#,
         member = name(number),
         data = data.display(),
         client = address(own.client),
+        auth = policy == Policy::Strict,
+        auto_create = policy == Policy::Open,
+        classic = address(own.classic),
         internal = address(own.internal),
         http = address(own.http),
         members = members.join(", "),

@@ -13,10 +13,20 @@ use tokio::process::Command;
 use crate::scenarios::Scenario;
 
 /// The languages of the official clients.
-pub(crate) const LANGUAGES: [&str; 5] = ["java", "python", "node", "go", "rust"];
+pub(crate) const LANGUAGES: [&str; 9] = [
+    "java",
+    "python",
+    "node",
+    "go",
+    "rust",
+    "classic-java4",
+    "classic-java5",
+    "classic-spring",
+    "classic-go",
+];
 
 /// Time limit for the result of one scenario. It is longer than the limit that the programs themselves use.
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(45);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// The result of one scenario with one client.
 #[derive(Debug, Clone, Deserialize)]
@@ -98,7 +108,7 @@ impl Launcher {
         Ok(())
     }
 
-    /// Runs the scenarios with one client, one after the other. It calls `on_result` after each.
+    /// Runs the scenarios with one client. It calls `on_result` after each.
     ///
     /// # Errors
     /// If the program cannot be started. A scenario without a result counts as failed.

@@ -1,4 +1,7 @@
-//! Kills the leader while the clients of all languages run all workloads. Then checks their histories.
+//! Kills the leader while the clients of one protocol run all workloads. Then checks their histories.
+
+mod parts;
+mod verdicts;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,19 +11,24 @@ use anyhow::Result;
 use futures::future::join_all;
 use mainstay_checker::Moment;
 
+use self::parts::{
+    START_TIMEOUT, User, add_file, consumer, producer, reader, revoked_producer, second_member,
+};
 use crate::admin::Admin;
-use crate::checks::{Files, check};
-use crate::cluster::Cluster;
-use crate::launcher::{Launcher, Outcome, Verdict};
+use crate::checks::Files;
+use crate::classic::is_classic;
+use crate::cluster::{Cluster, Policy};
+use crate::launcher::{Launcher, Verdict};
 use crate::scenarios::Scenario;
+use crate::selection::Selection;
 use crate::worker::{Counts, Part, Worker};
 use crate::workloads::{Evidence, Workload};
 
 /// Acknowledged sends of each producer before the kill, and of sends that began after it.
 const MIN_SENDS: u64 = 20;
-/// It is long, because all programs start at the same time.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
+/// The least time limit for classic producers. They send half as fast, and with a low priority.
+const CLASSIC_TIMEOUT: Duration = Duration::from_secs(180);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of transaction checks that must come after the kill. The first comes after 6 s.
 const MIN_CHECKS: u64 = 5;
@@ -59,9 +67,12 @@ pub(crate) struct Run {
     unsupported: Vec<(&'static str, Workload, &'static str)>,
     /// This file is created when the producers have ended. Consumers wait for it.
     producers_ended: PathBuf,
+    /// This file tells classic producers to send no more.
+    sent_enough: PathBuf,
 }
 
-/// Runs everything. Returns the results by language and workload.
+/// Runs everything. Returns the results by language and workload. Drops `busy` when the producers have ended. From
+/// then on, the consumers mostly wait.
 ///
 /// # Errors
 /// If something other than a client fails. Then there are no results.
@@ -70,25 +81,24 @@ pub(crate) async fn all(
     folder: &Path,
     launcher: &Launcher,
     languages: &[&'static str],
-    workloads: &[Workload],
+    selection: &Selection,
+    busy: impl Sized,
 ) -> Result<BTreeMap<&'static str, BTreeMap<String, Verdict>>> {
     let began = Instant::now();
-    let folder = folder.join("kill");
-    std::fs::create_dir_all(&folder)?;
-    let cluster = Cluster::start(program, &folder).await?;
+    if languages.iter().all(|language| selection.workloads(language).is_empty()) {
+        return Ok(BTreeMap::new());
+    }
+    std::fs::create_dir(folder)?;
+    let cluster = Cluster::start(program, folder, Policy::Strict).await?;
     let leader = cluster.leader(START_TIMEOUT).await?;
     let admin = Admin::new(&cluster.internal(leader))?;
-    let producers_ended = folder.join("producers-ended");
-    if producers_ended.exists() {
-        std::fs::remove_file(&producers_ended)?;
-    }
-    let mut run =
-        Run { cluster, clients: Vec::new(), cells: Vec::new(), unsupported: Vec::new(), producers_ended };
+    let mut run = Run::new(cluster, folder);
     for language in languages {
-        run.add(&admin, &folder, launcher, language, workloads).await?;
+        run.add(&admin, folder, launcher, language, &selection.workloads(language)).await?;
     }
     run.wait("acknowledged sends", START_TIMEOUT, |_, now| now.acknowledged >= MIN_SENDS).await;
     println!("    all clients send after {:.0} s", began.elapsed().as_secs_f64());
+    run.wait_classic_consumers().await;
     run.revoke().await?;
     run.wait_refusals().await;
     run.save_counts();
@@ -108,11 +118,25 @@ pub(crate) async fn all(
     run.cluster.start_missing().await?;
     run.wait_refusals().await;
     run.wait_transaction_checks().await;
-    run.finish().await?;
+    run.wait_classic_arrivals().await?;
+    run.stop_producers().await;
+    drop(busy);
+    run.drain().await?;
     Ok(run.verdicts(killed_at, began))
 }
 
 impl Run {
+    fn new(cluster: Cluster, folder: &Path) -> Self {
+        Self {
+            cluster,
+            clients: Vec::new(),
+            cells: Vec::new(),
+            unsupported: Vec::new(),
+            producers_ended: folder.join("producers-ended"),
+            sent_enough: folder.join("sent-enough"),
+        }
+    }
+
     /// Creates topics, consumer groups and users for a language, and starts its programs.
     async fn add(
         &mut self,
@@ -122,7 +146,8 @@ impl Run {
         language: &'static str,
         workloads: &[Workload],
     ) -> Result<()> {
-        let endpoint = self.cluster.endpoint();
+        let endpoint =
+            if is_classic(language) { self.cluster.classic_endpoint() } else { self.cluster.endpoint() };
         let user = User { name: language.to_owned(), secret: format!("secret-of-{language}") };
         admin.user(&user.name, &user.secret, &format!("{language}-*")).await?;
         let (mut senders, mut receivers) = (Vec::new(), Vec::new());
@@ -135,6 +160,10 @@ impl Run {
             let topic = format!("{language}-{}", workload.scenario.name);
             senders.push(user.producer(&endpoint, &topic, workload));
             receivers.push(user.consumer(&endpoint, &topic, workload));
+            if workload.second_member {
+                receivers
+                    .push(Part { name: second_member(&topic), ..user.consumer(&endpoint, &topic, workload) });
+            }
             if workload.scenario.dead_letters {
                 receivers.push(user.reader(&endpoint, &topic));
             }
@@ -155,9 +184,9 @@ impl Run {
         if senders.is_empty() {
             return Ok(());
         }
-        for receiver in &mut receivers {
-            let file = self.producers_ended.display().to_string();
-            receiver.arguments.extend(["--idle-after".to_owned(), file]);
+        add_file(&mut receivers, "--idle-after", &self.producers_ended);
+        if is_classic(language) {
+            add_file(&mut senders, "--send-until", &self.sent_enough);
         }
         let start = |role: &str, parts: &[Part]| {
             Worker::start(launcher.command(language), folder, &format!("{language} {role}"), parts)
@@ -204,7 +233,22 @@ impl Run {
         join_all(cells.map(|cell| async move {
             let producers = &clients[cell.client].producers;
             let (part, what, limit, enough) = goal(cell, producers);
+            let is_classic = is_classic(clients[cell.client].language);
+            let limit = if is_classic { limit.max(CLASSIC_TIMEOUT) } else { limit };
             cell.problem = producers.wait_counts(&part, what, limit, enough).await.err();
+        }))
+        .await;
+    }
+
+    /// Waits until the classic consumers have their queues, so that the kill hits them at work.
+    async fn wait_classic_consumers(&mut self) {
+        let clients = &self.clients;
+        let cells = self.cells.iter_mut().filter(|cell| cell.problem.is_none());
+        join_all(cells.filter(|cell| is_classic(clients[cell.client].language)).map(|cell| async move {
+            let (consumers, part) = (&clients[cell.client].consumers, consumer(&cell.topic));
+            let working =
+                consumers.wait_counts(&part, "a message", START_TIMEOUT, |now| now.acknowledged > 0);
+            cell.problem = working.await.err();
         }))
         .await;
     }
@@ -253,8 +297,29 @@ impl Run {
         .await;
     }
 
-    /// Stops the producers. Consumers end by themselves when no more messages arrive.
-    async fn finish(&mut self) -> Result<()> {
+    /// Lets classic producers finish, and waits until their messages have arrived. Silence would prove little: a pull
+    /// that the killed broker held may wait 30 s for its answer. What is missing at the end, the checker reports.
+    async fn wait_classic_arrivals(&mut self) -> Result<()> {
+        std::fs::write(&self.sent_enough, "")?;
+        self.wait_where(
+            |_, language| is_classic(language),
+            |cell, _| {
+                (producer(&cell.topic), "the last send", EVENT_TIMEOUT, |now: &Counts| now.finished > 0)
+            },
+        )
+        .await;
+        let began = Instant::now();
+        for cell in self.cells.iter().filter(|cell| cell.problem.is_none()) {
+            let client = &self.clients[cell.client];
+            let files = cell.files(client);
+            while is_classic(client.language) && !files.has_all_arrived() && began.elapsed() < DRAIN_TIMEOUT {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop_producers(&mut self) {
         for client in &mut self.clients {
             client.end = client.producers.stop();
         }
@@ -262,6 +327,10 @@ impl Run {
             let ended = client.producers.wait_exit(STOP_TIMEOUT).await;
             client.end = std::mem::replace(&mut client.end, Ok(())).and(ended);
         }
+    }
+
+    /// Consumers end by themselves when no more messages arrive.
+    async fn drain(&mut self) -> Result<()> {
         std::fs::write(&self.producers_ended, "")?;
         join_all(self.clients.iter_mut().map(|client| async {
             let ended = client.consumers.wait_exit(DRAIN_TIMEOUT).await;
@@ -270,61 +339,6 @@ impl Run {
         .await;
         Ok(())
     }
-
-    fn verdicts(
-        self,
-        killed_at: Moment,
-        began: Instant,
-    ) -> BTreeMap<&'static str, BTreeMap<String, Verdict>> {
-        let seconds = began.elapsed().as_secs_f64();
-        let mut verdicts: BTreeMap<&str, BTreeMap<String, Verdict>> = BTreeMap::new();
-        for cell in self.cells {
-            let client = &self.clients[cell.client];
-            let name = format!("test scenario {}/{}", client.language, cell.workload.scenario.name);
-            let files = cell.files(client);
-            let checked =
-                cell.problem.map_or_else(|| check(&cell.workload, &files, killed_at, MIN_SENDS), Err);
-            let outcome = match checked {
-                Ok(summary) => {
-                    println!("{name} with the leader killed ... ok ({seconds:.0} s) {}", summary.text);
-                    Outcome::Ok(summary.figures)
-                }
-                Err(error) => {
-                    println!("{name} with the leader killed ... FAILED ({seconds:.0} s)\n    {error:#}");
-                    Outcome::Failed { reason: format!("{error:#}") }
-                }
-            };
-            let workload = cell.workload.scenario.name.to_owned();
-            verdicts.entry(client.language).or_default().insert(workload, Verdict { outcome, seconds });
-        }
-        for client in self.clients {
-            let own = verdicts.entry(client.language).or_default();
-            if let Err(error) = client.end
-                && own.values().all(|verdict| matches!(verdict.outcome, Outcome::Ok(_)))
-            {
-                println!(
-                    "test scenario {} with the leader killed ... FAILED\n    {error:#}",
-                    client.language
-                );
-                let outcome = Outcome::Failed { reason: format!("{error:#}") };
-                own.values_mut().for_each(|verdict| verdict.outcome = outcome.clone());
-            }
-        }
-        for (language, workload, reason) in self.unsupported {
-            let name = workload.scenario.name.to_owned();
-            verdicts.entry(language).or_default().insert(name, skipped(language, &workload, reason));
-        }
-        verdicts
-    }
-}
-
-/// The result for a workload that the library does not support. Also prints it.
-fn skipped(language: &str, workload: &Workload, reason: &str) -> Verdict {
-    println!(
-        "test scenario {language}/{} with the leader killed ... skipped: {reason}",
-        workload.scenario.name
-    );
-    Verdict { outcome: Outcome::Unsupported { reason: reason.to_owned() }, seconds: 0.0 }
 }
 
 impl Cell {
@@ -335,74 +349,10 @@ impl Cell {
         Files {
             producer: sent(producer(&self.topic)),
             consumer: received(consumer(&self.topic)),
+            second_member: self.workload.second_member.then(|| received(second_member(&self.topic))),
             reader: scenario.dead_letters.then(|| received(reader(&self.topic))),
             revoked_producer: (self.workload.evidence == Evidence::Refusals)
                 .then(|| sent(revoked_producer(&self.topic))),
         }
     }
-}
-
-fn producer(topic: &str) -> String {
-    format!("{topic}-producer")
-}
-
-fn consumer(topic: &str) -> String {
-    format!("{topic}-consumer")
-}
-
-fn reader(topic: &str) -> String {
-    format!("{topic}-reader")
-}
-
-fn revoked_producer(topic: &str) -> String {
-    format!("{topic}-revoked")
-}
-
-/// The credentials of a part.
-struct User {
-    name: String,
-    secret: String,
-}
-
-impl User {
-    fn producer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
-        let own = ["produce", "--rate", "2", "--in-flight", "4"];
-        let options = [&own, &workload.produce_in(&self.name)[..]].concat();
-        self.part(producer(topic), endpoint, topic, &options)
-    }
-
-    fn plain_producer(&self, endpoint: &str, topic: &str) -> Part {
-        self.part(revoked_producer(topic), endpoint, topic, &["produce", "--rate", "2", "--in-flight", "2"])
-    }
-
-    fn consumer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
-        let own = ["--group", topic, "consume"];
-        self.part(consumer(topic), endpoint, topic, &[&own, &receiving()[..], workload.consume].concat())
-    }
-
-    /// A consumer of the group's dead-letter queue. It must end after the group, because only then the checker looks
-    /// for missing dead letters.
-    fn reader(&self, endpoint: &str, topic: &str) -> Part {
-        let group = format!("{topic}-reader");
-        let own = ["--group", &group, "consume"];
-        let dead = format!("%DLQ%{topic}");
-        let arguments = [&own, &receiving()[..], &["--until-idle", "45"]].concat();
-        self.part(reader(topic), endpoint, &dead, &arguments)
-    }
-
-    fn part(&self, name: String, endpoint: &str, topic: &str, own: &[&str]) -> Part {
-        let start_timeout = START_TIMEOUT.as_secs().to_string();
-        let common = ["--endpoints", endpoint, "--topic", topic, "--start-timeout", &start_timeout];
-        let user = ["--access-key", &self.name, "--secret-key", &self.secret];
-        let arguments = common.iter().chain(&user).chain(own).map(|word| (*word).to_owned()).collect();
-        Part { name, arguments }
-    }
-}
-
-/// A consumer ends after 16 s without a message. This is longer than the visibility timeout, so messages in lost
-/// answers come again before.
-const RECEIVING: &str = "--batch 8 --invisible 10 --wait 5 --until-idle 16 --in-flight 4";
-
-fn receiving() -> Vec<&'static str> {
-    RECEIVING.split(' ').collect()
 }

@@ -7,12 +7,15 @@
 mod admin;
 mod broker;
 mod checks;
+mod classic;
 mod cluster;
+mod example;
 mod lateness;
 mod launcher;
 mod leader_kill;
 mod proxy;
 mod scenarios;
+mod selection;
 mod table;
 mod worker;
 mod workloads;
@@ -22,17 +25,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
-use futures::future::try_join_all;
+use futures::future::{FutureExt, OptionFuture, join, try_join_all};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 
 use crate::admin::Admin;
 use crate::broker::{Broker, address};
-use crate::launcher::{Access, LANGUAGES, Launcher, Outcome, Verdict};
-use crate::scenarios::{ALL, Scenario};
+use crate::classic::is_classic;
+use crate::launcher::{Access, Launcher, Outcome, Verdict};
+use crate::scenarios::Scenario;
+use crate::selection::Selection;
 use crate::table::Results;
-use crate::workloads::{WORKLOADS, Workload};
 
 #[derive(Debug, Parser)]
 #[command(name = "mainstay-clients", version, about = "Scenarios of the official RocketMQ clients")]
@@ -65,7 +70,7 @@ enum Part {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.list {
-        ALL.iter().for_each(|scenario| println!("{}", scenario.name));
+        Selection::everything().names().iter().for_each(|name| println!("{name}"));
         return ExitCode::SUCCESS;
     }
     run(&arguments).unwrap_or_else(|error| {
@@ -88,93 +93,103 @@ async fn run(arguments: &Arguments) -> Result<ExitCode> {
 
 async fn all(arguments: &Arguments) -> Result<bool> {
     let program = program(arguments)?;
-    let scenarios = chosen(&arguments.names)?;
-    let languages = languages(&arguments.languages)?;
+    let selection = Selection::new(&arguments.languages, &arguments.names)?;
     let folder = fresh(&arguments.folder)?;
     let launcher = Launcher::new(&folder)?;
+    let mut programs = selection.by_protocol().concat();
+    programs.extend(selection.has_example().then_some(example::NAME));
     // In parallel, because some are downloaded and others are compiled.
-    try_join_all(languages.iter().map(|language| launcher.install(language))).await?;
+    try_join_all(programs.iter().map(|language| launcher.install(language))).await?;
     let (mut passed, mut failed) = (0, 0);
-    if arguments.part != Some(Part::LeaderKill) {
-        let results = on_one_broker(&program, &folder, &launcher, &languages, &scenarios).await?;
-        println!("\n{}\n", results.render(&languages, &scenarios));
+    if arguments.part != Some(Part::LeaderKill) && !selection.scenario_names().is_empty() {
+        let results = on_one_broker(&program, &folder, &launcher, &selection).await?;
+        println!("\n{}\n", results.render(&selection.languages, &selection.scenario_names()));
         passed += results.passed();
         failed += results.failures();
     }
     if arguments.part != Some(Part::OneBroker) {
-        let wanted = |workload: &Workload| {
-            arguments.names.is_empty() || arguments.names.iter().any(|name| name == workload.scenario.name)
-        };
-        let workloads: Vec<Workload> = WORKLOADS.into_iter().filter(wanted).collect();
-        match with_a_leader_kill(&program, &folder, &launcher, &languages, &workloads).await {
-            Ok(results) => {
-                passed += results.passed();
-                failed += results.failures();
-            }
-            Err(error) => {
-                println!("test scenario all with the leader killed ... FAILED\n    {error:#}");
-                failed += 1;
-            }
-        }
+        let (more_passed, more_failed) =
+            Box::pin(with_a_leader_kill(&program, &folder, &launcher, &selection)).await;
+        passed += more_passed;
+        failed += more_failed;
     }
     println!("{passed} passed, {failed} failed");
     Ok(failed == 0)
 }
 
-/// Runs all clients with all workloads at the same time, while the leader is killed.
+/// Runs all clients with all workloads while the leader is killed. Returns how many passed and how many failed.
+///
+/// The classic clients and the example have their own brokers. They run while the gRPC consumers wait for last
+/// messages, which takes more than a minute and leaves the processors idle.
 async fn with_a_leader_kill(
     program: &Path,
     folder: &Path,
     launcher: &Launcher,
-    languages: &[&'static str],
-    workloads: &[Workload],
-) -> Result<Results> {
-    let mut results = Results::default();
-    if workloads.is_empty() {
-        return Ok(results);
-    }
+    selection: &Selection,
+) -> (usize, usize) {
     let began = Instant::now();
-    for (language, verdicts) in leader_kill::all(program, folder, launcher, languages, workloads).await? {
-        results.add(language, verdicts);
+    let [grpc, classic] = selection.by_protocol();
+    let [grpc_folder, classic_folder] = ["kill", "classic-kill"].map(|name| folder.join(name));
+    let (busy, idle) = oneshot::channel::<()>();
+    let grpc = leader_kill::all(program, &grpc_folder, launcher, &grpc, selection, busy);
+    let classic = leader_kill::all(program, &classic_folder, launcher, &classic, selection, ());
+    let example =
+        OptionFuture::from(selection.has_example().then(|| example::test(program, folder, launcher)));
+    let (grpc, (classic, example)) = join(grpc, idle.then(|_| join(classic, example))).await;
+    let mut results = Results::default();
+    let mut failed = usize::from(example == Some(false));
+    for (name, run) in [("gRPC", grpc), ("classic", classic)] {
+        match run {
+            Ok(verdicts) => verdicts.into_iter().for_each(|(language, own)| results.add(language, own)),
+            Err(error) => {
+                println!("test scenario {name} with the leader killed ... FAILED\n    {error:#}");
+                failed += 1;
+            }
+        }
     }
-    let rows: Vec<Scenario> = workloads.iter().map(|workload| workload.scenario).collect();
-    println!("all clients with the leader killed took {:.0} s", began.elapsed().as_secs_f64());
-    println!("\n{}\n", results.render(languages, &rows));
-    Ok(results)
+    let rows = selection.workload_names();
+    if !rows.is_empty() {
+        println!("all clients with the leader killed took {:.0} s", began.elapsed().as_secs_f64());
+        println!("\n{}\n", results.render(&selection.languages, &rows));
+    }
+    (results.passed() + usize::from(example == Some(true)), results.failures() + failed)
 }
 
-/// Runs all scenarios with all clients. The clients run in parallel, and each scenario has its own topic.
+/// Runs all scenarios with all clients. The clients of one protocol run in parallel. Each scenario has its own topic.
 async fn on_one_broker(
     program: &Path,
     folder: &Path,
     launcher: &Launcher,
-    languages: &[&'static str],
-    scenarios: &[Scenario],
+    selection: &Selection,
 ) -> Result<Results> {
-    let began = Instant::now();
     let without_auth = TestBroker::new(Broker::dev(program, folder, "open", &[]).await?)?;
     let with_auth = TestBroker::new(Broker::dev(program, folder, "with-auth", &["--auth"]).await?)?;
     let (without_auth, with_auth) = (&without_auth, &with_auth);
-    let runs = languages.iter().map(|language| async move {
-        let (ready, mut verdicts) = prepare(without_auth, with_auth, language, scenarios).await;
+    let run = |language: &'static str| async move {
+        let (ready, mut verdicts) =
+            prepare(without_auth, with_auth, language, &selection.scenarios(language)).await;
         let print_result = |scenario: &str, verdict: &Verdict| print_result(language, scenario, verdict);
         let access = Access {
-            endpoint: with_auth.endpoint(),
-            user: (*language).to_owned(),
+            endpoint: with_auth.endpoint(language),
+            user: language.to_owned(),
             secret: format!("secret-of-{language}"),
         };
         with_auth.admin.user(&access.user, &access.secret, &format!("{language}-access")).await?;
-        verdicts.extend(
-            launcher.run_scenarios(language, &without_auth.endpoint(), &access, &ready, print_result).await?,
-        );
-        Ok::<_, anyhow::Error>(verdicts)
-    });
-    let results_by_language = try_join_all(runs).await?;
+        if !ready.is_empty() {
+            let endpoint = without_auth.endpoint(language);
+            verdicts
+                .extend(launcher.run_scenarios(language, &endpoint, &access, &ready, print_result).await?);
+        }
+        anyhow::Ok((language, verdicts))
+    };
     let mut results = Results::default();
-    for (language, verdicts) in languages.iter().zip(results_by_language) {
-        results.add(language, verdicts);
+    for languages in selection.by_protocol().iter().filter(|languages| !languages.is_empty()) {
+        let began = Instant::now();
+        for (language, verdicts) in try_join_all(languages.iter().copied().map(run)).await? {
+            results.add(language, verdicts);
+        }
+        println!("{} took {:.0} s", languages.join(", "), began.elapsed().as_secs_f64());
     }
-    println!("all clients took {:.0} s", began.elapsed().as_secs_f64());
     Ok(results)
 }
 
@@ -190,8 +205,9 @@ impl TestBroker {
         Ok(Self { broker, admin })
     }
 
-    fn endpoint(&self) -> String {
-        address(self.broker.ports.client)
+    fn endpoint(&self, language: &str) -> String {
+        let ports = self.broker.ports;
+        address(if is_classic(language) { ports.classic } else { ports.client })
     }
 }
 
@@ -228,26 +244,6 @@ fn print_result(language: &str, scenario: &str, verdict: &Verdict) {
         Outcome::Unsupported { reason } => println!("{name} ... skipped: {reason}"),
         Outcome::Failed { reason } => println!("{name} ... FAILED ({seconds:.1} s)\n    {reason}"),
     }
-}
-
-fn chosen(names: &[String]) -> Result<Vec<Scenario>> {
-    for name in names {
-        let kill = WORKLOADS.iter().any(|workload| workload.scenario.name == name);
-        ensure!(
-            kill || ALL.iter().any(|scenario| scenario.name == name),
-            "there is no scenario {name}; see --list"
-        );
-    }
-    let wanted = |scenario: &Scenario| names.is_empty() || names.iter().any(|name| name == scenario.name);
-    Ok(ALL.into_iter().filter(wanted).collect())
-}
-
-fn languages(names: &[String]) -> Result<Vec<&'static str>> {
-    for name in names {
-        ensure!(LANGUAGES.contains(&name.as_str()), "there is no client {name}; there are {LANGUAGES:?}");
-    }
-    let wanted = |language: &&str| names.is_empty() || names.iter().any(|name| name == language);
-    Ok(LANGUAGES.into_iter().filter(wanted).collect())
 }
 
 /// Deletes and creates the folder, because brokers must not find old data.

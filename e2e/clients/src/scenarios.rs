@@ -14,6 +14,8 @@ pub(crate) const DEFAULT_ATTEMPTS: u32 = 17;
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) topic: TopicType,
+    /// This is also the number of priorities in a topic with priorities.
+    pub(crate) queues: u32,
     pub(crate) order: DeliveryOrder,
     pub(crate) attempts: u32,
     /// Whether another consumer group reads the dead-letter queue.
@@ -29,6 +31,7 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) const PLAIN: Scenario = Scenario {
     name: "",
     topic: TopicType::Normal,
+    queues: 16,
     order: DeliveryOrder::Concurrent,
     attempts: DEFAULT_ATTEMPTS,
     dead_letters: false,
@@ -41,7 +44,7 @@ pub(crate) const FIFO: Scenario =
 pub(crate) const FIFO_DEAD_LETTER: Scenario =
     Scenario { name: "fifo-dead-letter", attempts: ATTEMPTS, dead_letters: true, ..FIFO };
 
-/// All scenarios, in the order in which they run and are printed.
+/// All scenarios of the gRPC clients, in the order in which they run and are printed.
 pub(crate) const ALL: [Scenario; 17] = [
     Scenario { name: "normal", ..PLAIN },
     Scenario { name: "async", ..PLAIN },

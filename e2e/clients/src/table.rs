@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use comfy_table::{ContentArrangement, Table, TableStyle};
 
 use crate::launcher::{Outcome, Verdict};
-use crate::scenarios::Scenario;
 
 /// Results by language and scenario.
 #[derive(Debug, Default)]
@@ -27,18 +26,18 @@ impl Results {
         self.0.values().filter(|verdict| matches!(verdict.outcome, Outcome::Ok(_))).count()
     }
 
-    /// The table as text.
-    pub(crate) fn render(&self, languages: &[&str], scenarios: &[Scenario]) -> String {
+    /// The table as text. A dash stands for a scenario that is not meant for the client.
+    pub(crate) fn render(&self, languages: &[&str], scenarios: &[&str]) -> String {
         let mut table = Table::new();
         table.load_style(TableStyle::new()).set_content_arrangement(ContentArrangement::Disabled);
         table.set_header(std::iter::once("scenario").chain(languages.iter().copied()));
         let mut reasons = Vec::new();
         for scenario in scenarios {
             let cells = languages.iter().map(|language| {
-                let verdict = self.0.get(&((*language).to_owned(), scenario.name.to_owned()));
-                verdict.map_or_else(|| "not run".to_owned(), |verdict| cell(&verdict.outcome, &mut reasons))
+                let verdict = self.0.get(&((*language).to_owned(), (*scenario).to_owned()));
+                verdict.map_or_else(|| "-".to_owned(), |verdict| cell(&verdict.outcome, &mut reasons))
             });
-            let row: Vec<String> = std::iter::once(scenario.name.to_owned()).chain(cells).collect();
+            let row: Vec<String> = std::iter::once((*scenario).to_owned()).chain(cells).collect();
             table.add_row(row);
         }
         let mut text = table.trim_fmt();
@@ -67,7 +66,6 @@ fn cell(outcome: &Outcome, reasons: &mut Vec<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenarios::ALL;
 
     fn verdict(outcome: Outcome) -> Verdict {
         Verdict { outcome, seconds: 1.0 }
@@ -87,11 +85,11 @@ mod tests {
             ]),
         );
         results.add("node", BTreeMap::from([("one-way".to_owned(), refused())]));
-        let text = results.render(&["go", "node"], &ALL[..3]);
+        let text = results.render(&["go", "node"], &["normal", "async", "one-way"]);
         assert!(text.contains("ok late 7 ms"), "{text}");
         assert!(text.contains("FAILED [1]"), "{text}");
         assert_eq!(text.matches("not supported [2]").count(), 2, "{text}");
-        assert_eq!(text.matches("not run").count(), 2, "{text}");
+        assert_eq!(text.matches(" -").count(), 2, "{text}");
         assert!(text.ends_with("[1] broken\n[2] cannot"), "{text}");
         assert_eq!((results.passed(), results.failures()), (1, 1));
     }

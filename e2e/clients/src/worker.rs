@@ -23,6 +23,8 @@ pub(crate) struct Counts {
     pub(crate) asked: u64,
     /// Sends that were rejected.
     pub(crate) failed: u64,
+    /// 1 when a classic producer sends no more and only answers transaction checks.
+    pub(crate) finished: u64,
 }
 
 #[derive(Debug, Deserialize)]

@@ -5,7 +5,8 @@ use mainstay_proto::control::TopicType;
 use crate::scenarios::{ATTEMPTS, FIFO, FIFO_DEAD_LETTER, PLAIN, Scenario};
 
 /// This expression matches the messages with the tag `even`.
-const EVEN_IN_SQL: &str = "quarter IN ('0', '2') AND quarter < 3 AND (TAGS = 'even' OR owner IS NOT NULL)";
+pub(crate) const EVEN_IN_SQL: &str =
+    "quarter IN ('0', '2') AND quarter < 3 AND (TAGS = 'even' OR owner IS NOT NULL)";
 
 /// The options of a client's program: its messages, and how it receives.
 #[derive(Debug, Clone, Copy)]
@@ -13,6 +14,8 @@ pub(crate) struct Workload {
     pub(crate) scenario: Scenario,
     pub(crate) produce: &'static [&'static str],
     pub(crate) consume: &'static [&'static str],
+    /// Whether the consumer group has two members.
+    pub(crate) second_member: bool,
     /// Events without which the run would prove nothing.
     pub(crate) evidence: Evidence,
 }
@@ -35,8 +38,13 @@ pub(crate) enum Evidence {
     Refusals,
 }
 
-const PLAIN_WORKLOAD: Workload =
-    Workload { scenario: PLAIN, produce: &[], consume: &[], evidence: Evidence::Nothing };
+pub(crate) const PLAIN_WORKLOAD: Workload = Workload {
+    scenario: PLAIN,
+    produce: &[],
+    consume: &[],
+    second_member: false,
+    evidence: Evidence::Nothing,
+};
 
 pub(crate) const WORKLOADS: [Workload; 13] = [
     Workload { scenario: Scenario { name: "normal", ..PLAIN }, ..PLAIN_WORKLOAD },
@@ -52,6 +60,7 @@ pub(crate) const WORKLOADS: [Workload; 13] = [
         produce: &["--type", "fifo", "--in-flight", "16"],
         consume: &["--order", "fifo", "--give-back", "1", "--give-back-times", "3", "--max-attempts", "3"],
         evidence: Evidence::DeadLetters,
+        ..PLAIN_WORKLOAD
     },
     Workload {
         scenario: Scenario { name: "delay", topic: TopicType::Delay, ..PLAIN },

@@ -14,7 +14,7 @@ use crate::report::{Report, Violation};
 use crate::view::{Delivered, GroupView, StoredCopy, TopicView};
 
 pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report) {
-    for (name, group) in &view.groups {
+    for (name, group) in view.groups.iter().filter(|(_, group)| !group.is_classic()) {
         let mut redeliveries = 0;
         let mut violations = Vec::new();
         let uncounted =

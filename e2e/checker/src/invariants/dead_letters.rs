@@ -10,7 +10,7 @@ use crate::report::{Report, Violation};
 use crate::view::{DeadLetters, Delivered, GroupView, StoredCopy, TopicView};
 
 pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report) {
-    for (name, group) in &view.groups {
+    for (name, group) in view.groups.iter().filter(|(_, group)| !group.is_classic()) {
         let Some(max) = group.max_attempts else { continue };
         for copy in group.copies() {
             report.violations.extend(too_many_attempts(name, max, &copy));

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use super::group_key;
 use crate::Options;
-use crate::history::{Kind, Outcome, Send, Verdict};
+use crate::history::{Kind, Outcome, Protocol, Verdict};
 use crate::report::{Report, Violation};
-use crate::view::{Delivered, GroupView, TopicView};
+use crate::view::{Delivered, GroupView, Sent, TopicView};
 
 pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report) {
     for (name, group) in &view.groups {
@@ -84,7 +84,7 @@ fn lost_messages(
         if received.contains(id) || !group.expects(sent.send) || group.is_dead_letter(id) {
             continue;
         }
-        if !must_be_delivered(view, id, sent.send, options) {
+        if !must_be_delivered(view, id, sent, options) {
             continue;
         }
         let counts = report.groups.entry(key.clone()).or_default();
@@ -106,12 +106,18 @@ fn lost_messages(
 }
 
 /// Whether the message must be delivered, considering recalls and decisions of transactions.
-fn must_be_delivered(view: &TopicView<'_>, id: &str, send: &Send, options: &Options) -> bool {
-    match send.kind {
+fn must_be_delivered(view: &TopicView<'_>, id: &str, sent: &Sent<'_>, options: &Options) -> bool {
+    match sent.send.kind {
         Kind::Normal | Kind::Fifo { .. } | Kind::Priority { .. } => true,
         Kind::Delay { .. } => {
             let recalls = view.recalls.get(id).into_iter().flatten();
             !recalls.into_iter().any(|recall| recall.outcome.is_possible())
+        }
+        // Classic decisions are never confirmed. So the producer must stay and answer checks until the consumers have
+        // everything, and the broker must ask until it knows.
+        Kind::Transaction if sent.protocol == Protocol::Classic => {
+            let mut decisions = view.decisions.get(id).into_iter().flatten();
+            options.keeps_progress() && decisions.all(|decision| decision.verdict == Verdict::Commit)
         }
         // A failover may truncate the commit, but not the message.
         Kind::Transaction => {

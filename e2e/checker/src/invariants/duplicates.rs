@@ -1,15 +1,17 @@
 //! Duplicates. A retry with the same message id stores no second copy in the same broker group within the deduplication
 //! window. After that, or if the client library uses a new id, each request may store one copy. If a library does not
 //! report the number of requests, its maximum counts. Several deliveries of one copy are attempts, not duplicates.
+//!
+//! With the classic protocol, each request may always store one copy. Copies in a retry topic are attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::group_key;
 use crate::Options;
-use crate::history::{Kind, Position, Send};
+use crate::history::{Kind, Position, Protocol};
 use crate::report::{Report, Violation};
-use crate::view::TopicView;
+use crate::view::{Sent, TopicView};
 
 /// Maximum requests for one send by a client library that does not report their number.
 const MAX_TRIES: u32 = 3;
@@ -26,7 +28,7 @@ struct Copies<'a> {
 pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report) {
     for (name, group) in &view.groups {
         let mut sends: BTreeMap<&str, Copies<'_>> = BTreeMap::new();
-        for delivered in &group.deliveries {
+        for delivered in group.deliveries.iter().filter(|delivered| !delivered.delivery.position.is_retry()) {
             if let Some(id) = delivered.delivery.id.as_deref() {
                 let copies = sends.entry(id).or_default();
                 copies.positions.insert(&delivered.delivery.position);
@@ -38,7 +40,7 @@ pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
             let count = copies.positions.len();
             duplicates += count as u64 - 1;
             let Some(sent) = view.sends.get(id) else { continue };
-            let allowed = allowed(id, sent.send, &copies, options);
+            let allowed = allowed(id, sent, &copies, options);
             if count > allowed as usize && !some_lack_queue(&copies.positions) {
                 report.violations.push(Violation::Duplicate {
                     group: (*name).to_owned(),
@@ -53,7 +55,8 @@ pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
 }
 
 /// The allowed number of stored copies.
-fn allowed(id: &str, send: &Send, copies: &Copies<'_>, options: &Options) -> u32 {
+fn allowed(id: &str, sent: &Sent<'_>, copies: &Copies<'_>, options: &Options) -> u32 {
+    let send = sent.send;
     let by_tries = send.tries.unwrap_or(MAX_TRIES).max(1);
     let [message_id] = copies.message_ids.iter().copied().collect::<Vec<_>>()[..] else { return by_tries };
     let took = send.call.completed.map_or(Duration::ZERO, |completed| completed.since(send.call.invoked));
@@ -63,7 +66,8 @@ fn allowed(id: &str, send: &Send, copies: &Copies<'_>, options: &Options) -> u32
         // A failover may truncate its release into the queue, which is then repeated, any number of times.
         return u32::MAX;
     }
-    if options.stored_once && took < DEDUPLICATION_WINDOW && !options.is_quarantined(id, Some(message_id)) {
+    let stored_once = options.stored_once && sent.protocol == Protocol::Grpc;
+    if stored_once && took < DEDUPLICATION_WINDOW && !options.is_quarantined(id, Some(message_id)) {
         by_tries.min(broker_groups(&copies.positions))
     } else {
         by_tries

@@ -1,6 +1,7 @@
 //! The rules, with one file per subject. Each rule checks one topic.
 
 mod attempts;
+mod classic;
 mod dead_letters;
 mod delays;
 mod delivery;
@@ -31,6 +32,7 @@ pub(crate) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
     delivery::check(view, options, report);
     positions::check(view, options, report);
     attempts::check(view, options, report);
+    classic::check(view, options, report);
     if view.is_dead_letter_queue {
         return;
     }

@@ -94,7 +94,8 @@ fn order(view: &TopicView<'_>, positions: &Positions<'_>, options: &Options, rep
     let mut queues: BTreeMap<(&str, &str), Vec<Placed<'_>>> = BTreeMap::new();
     for (id, positions) in positions {
         let Some(sent) = view.sends.get(id) else { continue };
-        for (position, message_id) in positions {
+        // Retries have the order of the failures.
+        for (position, message_id) in positions.iter().filter(|(position, _)| !position.is_retry()) {
             let Some(queue) = position.queue.as_deref() else { continue };
             let placed = Placed { id, message_id, sent: *sent, offset: position.offset };
             queues.entry((queue, sent.clock)).or_default().push(placed);

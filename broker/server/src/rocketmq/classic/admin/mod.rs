@@ -16,7 +16,7 @@ use mainstay_remoting::request::*;
 
 pub(super) use self::runtime::Rates;
 use crate::rocketmq::classic::ClassicApi;
-use crate::rocketmq::classic::exchange::{Handled, Request};
+use crate::rocketmq::classic::exchange::{Handled, Request, ok};
 
 impl ClassicApi {
     /// The handler of a request that only administrators may send. It does nothing before it is awaited.
@@ -44,6 +44,8 @@ impl ClassicApi {
             GET_CONSUMER_CONNECTION_LIST => self.consumer_connections(request).boxed(),
             GET_PRODUCER_CONNECTION_LIST => self.producer_connections(request).boxed(),
             GET_CONSUMER_RUNNING_INFO | CONSUME_MESSAGE_DIRECTLY => self.ask_consumer(request).boxed(),
+            // Tools send this with every deletion of a topic. No key can be stored, so there is none to delete.
+            DELETE_KV_CONFIG => async { Ok(ok().into()) }.boxed(),
             GET_BROKER_RUNTIME_INFO => self.runtime_info().boxed(),
             GET_BROKER_CONFIG => async { Ok(self.broker_config(request)) }.boxed(),
             _ => return None,

@@ -1,0 +1,150 @@
+import java.util.Collections;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.Callable;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.producer.SendResult;
+import org.apache.rocketmq.common.TopicConfig;
+import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
+
+/** Administration with DefaultMQAdminExt, as dashboards and test suites use it. */
+final class AdminScenes {
+    private static final int MESSAGES = 6;
+    private static final int CONSUMER_NOT_ONLINE = 206;
+    private static final int ILLEGAL_OPERATION = 604;
+
+    private AdminScenes() {
+    }
+
+    static void add(Map<String, Scenario.Scene> scenes) {
+        scenes.put("admin", AdminScenes::resources);
+        scenes.put("statistics", AdminScenes::statistics);
+        scenes.put("look-up", AdminScenes::lookUp);
+        scenes.put("reset", AdminScenes::reset);
+    }
+
+    private static void resources(Stage stage) throws Exception {
+        Administrator admin = Administrator.start(stage);
+        topic(admin, stage.name + "-made");
+        group(admin, stage.name + "-made");
+        var runtime = admin.client().fetchBrokerRuntimeStats(admin.address()).getTable();
+        Stage.expect(runtime.keySet().containsAll(List.of("brokerVersionDesc", "putTps", "msgPutTotalTodayNow")),
+            "the runtime statistics are " + runtime);
+    }
+
+    private static void topic(Administrator admin, String name) throws Exception {
+        DefaultMQAdminExt client = admin.client();
+        Main.createTopic(admin, name, 3);
+        Stage.same("the queues of a new topic", 3, client.examineTopicStats(name).getOffsetTable().size());
+        client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 3, 3, 6));
+        // Unlike in RocketMQ, the queues of a topic are fixed.
+        Stage.refused("another number of queues", ILLEGAL_OPERATION, () -> {
+            client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 5, 5, 6));
+            return null;
+        });
+        var route = client.examineTopicRouteInfo(name).getQueueDatas().get(0);
+        Stage.same("the route", List.of(admin.broker(), 3, 3, 6),
+            List.of(route.getBrokerName(), route.getReadQueueNums(), route.getWriteQueueNums(), route.getPerm()));
+        Stage.same("the configured queues", 3, client.examineTopicConfig(admin.address(), name).getWriteQueueNums());
+        Stage.expect(client.fetchAllTopicList().getTopicList().contains(name), "the new topic is not listed");
+        client.deleteTopicInBroker(Set.of(admin.address()), name);
+        Stage.expect(!client.fetchAllTopicList().getTopicList().contains(name), "the deleted topic is listed");
+        Stage.refused("the route of a deleted topic", Problem.TOPIC_NOT_EXIST,
+            () -> client.examineTopicRouteInfo(name));
+    }
+
+    private static void group(Administrator admin, String name) throws Exception {
+        DefaultMQAdminExt client = admin.client();
+        var group = Main.newGroup();
+        group.setGroupName(name);
+        group.setRetryMaxTimes(5);
+        Callable<?> update = () -> {
+            client.createAndUpdateSubscriptionGroupConfig(admin.address(), group);
+            return client.examineSubscriptionGroupConfig(admin.address(), name).getRetryMaxTimes();
+        };
+        Stage.same("the retries of a new group", 5, update.call());
+        Stage.same("the retries after an equal update", 5, update.call());
+        group.setRetryMaxTimes(7);
+        Stage.refused("another number of retries", ILLEGAL_OPERATION, update);
+        Stage.refused("the connections of an unused group", CONSUMER_NOT_ONLINE,
+            () -> client.examineConsumerConnectionInfo(name));
+        client.deleteSubscriptionGroup(admin.address(), name);
+        var groups = client.getAllSubscriptionGroup(admin.address(), client.getMqClientApiTimeout());
+        Stage.expect(!groups.getSubscriptionGroupTable().containsKey(name), "the deleted group is listed");
+    }
+
+    /** Returns when the group has received some messages and has committed their offsets. */
+    private static Inbox consumed(Stage stage, Administrator admin) throws Exception {
+        var consumer = stage.connection.configure(new DefaultMQPushConsumer(stage.name));
+        Inbox inbox = new Inbox(stage);
+        DirectLibrary.start(consumer, stage.subscription, inbox::add);
+        Library.Sender sender = stage.sender();
+        for (String body : Stage.numbered("m", MESSAGES)) {
+            sender.send(stage.message(body));
+        }
+        inbox.await(MESSAGES);
+        stage.until(() -> "committed offsets", () -> {
+            // By itself, the library begins to commit only after 10 s.
+            consumer.getDefaultMQPushConsumerImpl().persistConsumerOffset();
+            return admin.committed(stage.name) == MESSAGES;
+        });
+        return inbox;
+    }
+
+    private static void statistics(Stage stage) throws Exception {
+        Administrator admin = Administrator.start(stage);
+        DefaultMQAdminExt client = admin.client();
+        consumed(stage, admin);
+        var queues = client.examineTopicStats(stage.name).getOffsetTable().values();
+        Stage.same("the queues", Stage.QUEUES, queues.size());
+        Stage.same("the messages", (long) MESSAGES, queues.stream().mapToLong(queue -> queue.getMaxOffset()).sum());
+        Stage.same("the lag", 0L, client.examineConsumeStats(stage.name).computeTotalDiff());
+        Stage.same("the groups of the topic", Set.of(stage.name),
+            client.queryTopicConsumeByWho(stage.name).getGroupList());
+        var consumers = client.examineConsumerConnectionInfo(stage.name);
+        Stage.same("the consumers", 1, consumers.getConnectionSet().size());
+        Stage.same("their kind", "CONSUME_PASSIVELY CLUSTERING",
+            consumers.getConsumeType() + " " + consumers.getMessageModel());
+        Stage.same("their filter", "*", consumers.getSubscriptionTable().get(stage.name).getSubString());
+        String id = consumers.getConnectionSet().iterator().next().getClientId();
+        var held = client.getConsumerRunningInfo(stage.name, id, false).getMqTable().keySet();
+        Stage.same("the queues that the consumer says it has", (long) Stage.QUEUES,
+            held.stream().filter(queue -> queue.getTopic().equals(stage.name)).count());
+        stage.until(() -> "the connection of the producer", () -> {
+            try {
+                return client.examineProducerConnectionInfo(stage.name, stage.name).getConnectionSet().size() == 1;
+            } catch (MQBrokerException beforeItsHeartbeat) {
+                return false;
+            }
+        });
+    }
+
+    private static void lookUp(Stage stage) throws Exception {
+        Administrator admin = Administrator.start(stage);
+        Library.Sender sender = stage.sender();
+        for (int number = 0; number < 4; number++) {
+            String body = "m" + number;
+            Message message = stage.message(body);
+            message.setKeys(List.of("own" + number, "shared" + number % 2));
+            SendResult sent = sender.send(message);
+            Stage.same("by offset id", body, Stage.text(admin.client().viewMessage(stage.name, sent.getOffsetMsgId())));
+            Stage.same("by unique key", body, Stage.text(Main.byUniqueKey(admin, stage.name, sent.getMsgId())));
+        }
+        Stage.same("by its own key", List.of("m2"), admin.bodiesWithKey(stage.name, "own2"));
+        Stage.same("by a shared key", List.of("m1", "m3"), admin.bodiesWithKey(stage.name, "shared1"));
+    }
+
+    private static void reset(Stage stage) throws Exception {
+        long before = System.currentTimeMillis() - 1_000;
+        Administrator admin = Administrator.start(stage);
+        Inbox inbox = consumed(stage, admin);
+        var offsets = admin.client().resetOffsetByTimestamp(stage.name, stage.name, before, true);
+        Stage.same("the new offsets", Collections.nCopies(Stage.QUEUES, 0L), List.copyOf(offsets.values()));
+        for (String body : Stage.numbered("m", MESSAGES)) {
+            stage.until(() -> body + " again, seen " + inbox.bodies(), () -> inbox.of(body).size() > 1);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+import java.util.concurrent.atomic.AtomicLong;
+import org.apache.rocketmq.acl.common.AclClientRPCHook;
+import org.apache.rocketmq.acl.common.SessionCredentials;
+import org.apache.rocketmq.client.ClientConfig;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.remoting.RPCHook;
+
+/** How a client reaches the brokers. Without credentials, the key is empty. The timeout is in milliseconds. */
+record Connection(String address, String key, String secret, boolean tls, int timeout) {
+    /** The default of the library. It decides what clients see of a failover. */
+    private static final int TIMEOUT = 3_000;
+    /** Scenarios start all at once in a cold process, and a repeated send would be a second message. */
+    private static final int SCENARIO_TIMEOUT = 30_000;
+    private static final AtomicLong CLIENTS = new AtomicLong();
+
+    /** Scenarios get no credentials, because only one of them runs against the broker that has users. */
+    static Connection of(Arguments arguments) {
+        String address = arguments.text("endpoints", "");
+        if (arguments.command.equals("scenario")) {
+            return new Connection(address, "", "", arguments.has("tls"), SCENARIO_TIMEOUT);
+        }
+        return new Connection(address, arguments.text("access-key", ""), arguments.text("secret-key", ""),
+            arguments.has("tls"), TIMEOUT);
+    }
+
+    /** For heartbeats, routes and rebalancing. The defaults mean long waits, but short times keep the brokers busy. */
+    int interval() {
+        return timeout == SCENARIO_TIMEOUT ? 5_000 : 10_000;
+    }
+
+    RPCHook signer() {
+        return key.isEmpty() ? null : new AclClientRPCHook(new SessionCredentials(key, secret));
+    }
+
+    /** Every client gets its own id and connection, as if it were a process. */
+    <T extends ClientConfig> T configure(T client) {
+        client.setNamesrvAddr(address);
+        client.setUseTLS(tls);
+        client.setInstanceName(ProcessHandle.current().pid() + "-" + CLIENTS.incrementAndGet());
+        client.setMqClientApiTimeout(timeout);
+        client.setHeartbeatBrokerInterval(interval());
+        client.setPollNameServerInterval(interval());
+        if (client instanceof DefaultMQProducer producer) {
+            producer.setSendMsgTimeout(timeout);
+            producer.getDefaultMQProducerImpl().registerSendMessageHook(new Tries());
+        }
+        return client;
+    }
+}

@@ -1,0 +1,99 @@
+//! The names and command lines of the producers and consumers in the test that kills the leader.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::classic::is_classic;
+use crate::worker::Part;
+use crate::workloads::Workload;
+
+/// It is long, because all programs start at the same time.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) fn producer(topic: &str) -> String {
+    format!("{topic}-producer")
+}
+
+pub(crate) fn consumer(topic: &str) -> String {
+    format!("{topic}-consumer")
+}
+
+pub(crate) fn second_member(topic: &str) -> String {
+    format!("{topic}-second")
+}
+
+pub(crate) fn reader(topic: &str) -> String {
+    format!("{topic}-reader")
+}
+
+pub(crate) fn revoked_producer(topic: &str) -> String {
+    format!("{topic}-revoked")
+}
+
+/// The credentials of a part. The name begins with the language.
+pub(crate) struct User {
+    pub(crate) name: String,
+    pub(crate) secret: String,
+}
+
+impl User {
+    pub(crate) fn producer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
+        // A classic message costs a pull and a commit as well, and its send times out after 3 s on a busy machine.
+        let rate = if is_classic(&self.name) { "1" } else { "2" };
+        let own = ["produce", "--rate", rate, "--in-flight", "4"];
+        let options = [&own, &workload.produce_in(&self.name)[..]].concat();
+        self.part(producer(topic), endpoint, topic, &options)
+    }
+
+    pub(crate) fn plain_producer(&self, endpoint: &str, topic: &str) -> Part {
+        self.part(revoked_producer(topic), endpoint, topic, &["produce", "--rate", "2", "--in-flight", "2"])
+    }
+
+    pub(crate) fn consumer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
+        let own = ["--group", topic, "consume"];
+        self.part(
+            consumer(topic),
+            endpoint,
+            topic,
+            &[&own, &receiving(&self.name)[..], workload.consume].concat(),
+        )
+    }
+
+    /// A consumer of the group's dead-letter queue. It must end after the group, because only then the checker looks
+    /// for missing dead letters.
+    pub(crate) fn reader(&self, endpoint: &str, topic: &str) -> Part {
+        let group = format!("{topic}-reader");
+        let own = ["--group", &group, "consume"];
+        let dead = format!("%DLQ%{topic}");
+        let idle = if is_classic(&self.name) { "8" } else { "45" };
+        let arguments = [&own, &receiving(&self.name)[..], &["--until-idle", idle]].concat();
+        self.part(reader(topic), endpoint, &dead, &arguments)
+    }
+
+    fn part(&self, name: String, endpoint: &str, topic: &str, own: &[&str]) -> Part {
+        let start_timeout = START_TIMEOUT.as_secs().to_string();
+        let common = ["--endpoints", endpoint, "--topic", topic, "--start-timeout", &start_timeout];
+        let user = ["--access-key", &self.name, "--secret-key", &self.secret];
+        let arguments = common.iter().chain(&user).chain(own).map(|word| (*word).to_owned()).collect();
+        Part { name, arguments }
+    }
+}
+
+/// A consumer ends after 16 s without a message. This is longer than the visibility timeout, so messages in lost
+/// answers come again before.
+const RECEIVING: &str = "--batch 8 --invisible 10 --wait 5 --until-idle 16 --in-flight 4";
+
+/// The idle time of a classic consumer only begins when everything has arrived. It is for what must not come.
+const CLASSIC_RECEIVING: &str = "--kind push --until-idle 3";
+
+fn receiving(language: &str) -> Vec<&'static str> {
+    let options = if is_classic(language) { CLASSIC_RECEIVING } else { RECEIVING };
+    options.split(' ').collect()
+}
+
+/// Gives each part an option that names a file.
+pub(crate) fn add_file(parts: &mut [Part], option: &str, file: &Path) {
+    for part in parts {
+        part.arguments.extend([option.to_owned(), file.display().to_string()]);
+    }
+}
