@@ -27,6 +27,11 @@ impl FeatureLevel {
         self.0 >= 1
     }
 
+    /// That also holds for acknowledged messages whose filter the leader has not evaluated for the same receive.
+    pub(crate) const fn redelivers_unevaluated(self) -> bool {
+        self.0 >= 2
+    }
+
     /// Giving a message back takes back an attempt only if its delivery was counted as one.
     pub(crate) const fn tracks_uncounted_deliveries(self) -> bool {
         self.0 >= 2

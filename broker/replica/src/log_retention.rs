@@ -174,7 +174,9 @@ impl Replica {
         }
         let base = self.log.first().prev();
         let in_reach = |member: &&MemberView| member.matched >= base && self.peers.is_connected(member.id);
-        let followers = self.view.members.iter().filter(in_reach);
+        // A follower with a full disk cannot append the records that would let it delete something.
+        let has_space = |member: &&MemberView| self.peer_spaces.get(&member.id) != Some(&Space::Exhausted);
+        let followers = self.view.members.iter().filter(in_reach).filter(has_space);
         followers.map(|member| member.matched).min().unwrap_or(self.applied)
     }
 

@@ -176,7 +176,10 @@ impl Broker {
 fn take_sql_filter(receive: &mut Receive, plan: &Plan) -> Option<PropertyFilter> {
     let reads_fail = plan.faults.iter().any(|fault| matches!(fault, Fault::FailedRead | Fault::Damage));
     let expression = match &receive.filter {
-        Filter::All if reads_fail => Expression::parse("unknown IS NULL"),
+        // With slower evaluations, they could not keep up with the producers.
+        Filter::All if reads_fail && plan.job_time <= 20 * crate::time::MILLI => {
+            Expression::parse("unknown IS NULL")
+        }
         Filter::Tags(tags) if !reads_fail => Expression::parse(&format!("TAGS IN ('{}')", tags.join("', '"))),
         _ => return None,
     };

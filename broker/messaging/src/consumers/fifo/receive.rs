@@ -59,9 +59,11 @@ impl FifoCursor {
         let (index, context) = (receive.index, receive.context);
         let Some(locked) = self.locked_groups.get(&message_group) else { return };
         let (before, mut from) = (locked.in_flight.clone(), locked.from);
-        let (mut is_head, mut redelivers) = (true, false);
+        let (mut is_head, mut redelivers, mut is_cut_off) = (true, false, false);
         for offset in before {
-            if receive.is_full() {
+            is_cut_off |=
+                redelivers && context.features.redelivers_unevaluated() && receive.find(offset).is_none();
+            if is_cut_off || receive.is_full() {
                 self.revoke_acknowledgement(offset, context.now());
                 continue;
             }
@@ -124,7 +126,7 @@ impl FifoCursor {
     }
 
     /// Revokes the acknowledgement of a message because an earlier one is delivered again. The message did not fit into
-    /// this receive, so the next one delivers it.
+    /// this receive or was not evaluated for it, so the next one delivers it.
     fn revoke_acknowledgement(&mut self, offset: u64, now: Timestamp) {
         if self.leases.get(&offset).is_some_and(Lease::is_acknowledged)
             && let Some(lease) = Arc::make_mut(&mut self.leases).get_mut(&offset)
