@@ -70,8 +70,13 @@ impl GroupHandle {
         if bytes > MAX_BATCH_RECORD_BYTES {
             return Err(ProposeError::TooLarge);
         }
-        let room = tokio::time::timeout_at(deadline.into(), self.shared.room.of(bytes).reserve(bytes)).await;
-        let room = room.map_err(|_| ProposeError::Overloaded)?;
+        let share = self.shared.room.of(bytes);
+        let room = match share.try_reserve(bytes) {
+            Some(room) => room,
+            None => Box::pin(tokio::time::timeout_at(deadline.into(), share.reserve(bytes)))
+                .await
+                .map_err(|_| ProposeError::Overloaded)?,
+        };
         let (reply, answer) = oneshot::channel();
         let since = Instant::now();
         let span = spans::of_proposal(commands.len());

@@ -261,13 +261,13 @@ impl Catalog {
             return Ok(found);
         }
         let name = E::check(resource)?;
-        if !self.exists::<E>(&text, deadline).await? {
+        if !Box::pin(self.exists::<E>(&text, deadline)).await? {
             let Some(command) = command(&name) else {
                 return Err(missing::<E>(&text));
             };
-            self.create(command, deadline).await?;
+            Box::pin(self.create(command, deadline)).await?;
         }
-        self.wait_until_applied(&text, deadline).await
+        Box::pin(self.wait_until_applied(&text, deadline)).await
     }
 
     fn find_applied<E: CatalogEntry>(&self, name: &str) -> Option<E> {

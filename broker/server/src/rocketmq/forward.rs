@@ -124,6 +124,7 @@ impl Forwarder {
         until: Instant,
         call: &C,
     ) -> Result<C::Answer, CallError> {
+        // The rare paths are boxed, because every call would allocate and copy their memory.
         let mut view = self.group.watch();
         loop {
             let leads = target == self.config.group && view.borrow_and_update().is_leader();
@@ -134,14 +135,14 @@ impl Forwarder {
                     Err(LocalError::NotLeader) => {}
                 }
             } else if caller.hops < MAX_HOPS
-                && let Some(answer) = self.call_peer(target, until, call).await?
+                && let Some(answer) = Box::pin(self.call_peer(target, until, call)).await?
             {
                 return Ok(answer);
             }
             if caller.hops > 0 {
                 return Err(CallError::NotLeader);
             }
-            if self.stop.is_cancelled() || !wait_for_view_change(&mut view, until).await {
+            if self.stop.is_cancelled() || !Box::pin(wait_for_view_change(&mut view, until)).await {
                 return Err(no_leader_found(target).into());
             }
         }

@@ -89,7 +89,7 @@ impl ClientApi {
         let targets = self.find_groups(topic, &request.messages, deadline).await?;
         match targets.first() {
             Some(first) if targets.iter().any(|target| target != first) => {
-                self.send_to_each(&targets, caller, request, topic, deadline).await
+                Box::pin(self.send_to_each(&targets, caller, request, topic, deadline)).await
             }
             first => {
                 let target = first.copied().unwrap_or(self.inner.config.group);

@@ -53,7 +53,7 @@ impl AuthorizingService {
             Ok(Authorized { session, existing_topic: None }) => return Ok(Some(session)),
             Ok(Authorized { session, existing_topic: Some(topic) }) => {
                 let caller = Caller::new(request.metadata().clone(), Origin::Client);
-                match self.inner.require_existing_topic(&caller, topic, session.user()).await {
+                match Box::pin(self.inner.require_existing_topic(&caller, topic, session.user())).await {
                     Ok(()) => return Ok(Some(session)),
                     Err(refusal) => refusal,
                 }

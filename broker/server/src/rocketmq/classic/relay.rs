@@ -65,26 +65,20 @@ impl<const IDEMPOTENT: bool> LeaderCall<ClassicClient<PeerChannel>> for Call<'_,
         }
     }
 
-    /// Boxed, so that requests on a leader do not carry the memory for it.
-    fn remote(
-        &self,
-        mut leader: ClassicClient<PeerChannel>,
-    ) -> impl Future<Output = Result<Response, Status>> + Send {
-        Box::pin(async move {
-            let request = self.request;
-            let answer = leader.forward(self.caller.forwarded(to_wire(request), request.deadline())).await?;
-            let memory = match size_in(answer.metadata()) {
-                ..=SMALL_RESPONSE_BYTES => None,
-                bytes => Some(self.api.reserve_answer(bytes, request).await),
-            };
-            let mut stream = answer.into_inner();
-            let frame = stream.message().await?.unwrap_or_default().frame;
-            // Dropping the stream before its end would reset it, which the leader limits.
-            let _ = stream.trailers().await;
-            Ok(Response {
-                frame: Frame::decode(&frame).map_err(|error| Status::internal(error.to_string()))?,
-                memory,
-            })
+    async fn remote(&self, mut leader: ClassicClient<PeerChannel>) -> Result<Response, Status> {
+        let request = self.request;
+        let answer = leader.forward(self.caller.forwarded(to_wire(request), request.deadline())).await?;
+        let memory = match size_in(answer.metadata()) {
+            ..=SMALL_RESPONSE_BYTES => None,
+            bytes => Some(self.api.reserve_answer(bytes, request).await),
+        };
+        let mut stream = answer.into_inner();
+        let frame = stream.message().await?.unwrap_or_default().frame;
+        // Dropping the stream before its end would reset it, which the leader limits.
+        let _ = stream.trailers().await;
+        Ok(Response {
+            frame: Frame::decode(&frame).map_err(|error| Status::internal(error.to_string()))?,
+            memory,
         })
     }
 }
