@@ -209,8 +209,8 @@ async fn run_dev(dev: Dev) -> anyhow::Result<()> {
         error = broker.failed() => return Err(error.into()),
     }
     print_line(&format!(
-        "Mainstay is ready: clients connect to {}; classic clients to {}; data in {}, messages kept for {DEV_HOURS} hours, \
-         administration on {}, metrics on {}",
+        "Mainstay is ready: clients connect to {}; classic clients to {}; data in {}, \
+         messages kept for {DEV_HOURS} hours, administration on {}, metrics on {}",
         addresses.client,
         addresses.classic.context("the classic port is not bound")?,
         dev.data.display(),

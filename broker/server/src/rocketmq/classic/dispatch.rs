@@ -63,7 +63,9 @@ impl ClassicApi {
             HEART_BEAT => self.register(request, session).boxed(),
             UNREGISTER_CLIENT => session.commits.handover(self.unregister(request, session)).boxed(),
             UNLOCK_BATCH_MQ => session.commits.handover(own_leader()).boxed(),
-            UPDATE_CONSUMER_OFFSET => session.commits.commit(request, own_leader()).boxed(),
+            UPDATE_CONSUMER_OFFSET | QUERY_CONSUMER_OFFSET => {
+                session.commits.on_queue(request, own_leader()).boxed()
+            }
             SEND_REPLY_MESSAGE | SEND_REPLY_MESSAGE_V2 => self.reply(request).boxed(),
             SET_MESSAGE_REQUEST_MODE => self.relay_to_registries(request).boxed(),
             GET_CONSUMER_LIST_BY_GROUP | QUERY_ASSIGNMENT | GET_CONSUMER_CONNECTION_LIST => {

@@ -14,7 +14,7 @@ use super::ClassicApi;
 use super::exchange::{Failure, Handled, Request, ok, refuse};
 use super::names::topic_deleted;
 
-/// Keeps the order of the one-way commits on a connection: among those of one queue, and before the client hands its
+/// Makes a one-way commit take effect before its connection commits or reads the same offset again, or hands its
 /// queues over. Tokio's locks serve their waiters in order.
 #[derive(Debug, Default)]
 pub(super) struct CommitOrder {
@@ -23,7 +23,7 @@ pub(super) struct CommitOrder {
 }
 
 impl CommitOrder {
-    pub(super) async fn commit(&self, request: &Request, work: impl Future<Output = Handled>) -> Handled {
+    pub(super) async fn on_queue(&self, request: &Request, work: impl Future<Output = Handled>) -> Handled {
         let queue = foldhash::fast::FixedState::default()
             .hash_one(["topic", "queueId"].map(|name| request.fields.get(name)));
         // Yielding before a lock would let a later request pass.

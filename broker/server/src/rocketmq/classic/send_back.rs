@@ -60,8 +60,8 @@ impl ClassicApi {
             .ok_or_else(|| refuse(response::NO_PERMISSION, "the message at offset is not in its queue"))
     }
 
-    /// Makes dead letters of messages for the retry topic that have no retry left. An orderly consumer retries in place,
-    /// and sends a message only when it has given up.
+    /// Makes dead letters of messages for the retry topic that have no retry left. An orderly consumer retries in
+    /// place, and sends a message only when it has given up.
     pub(super) async fn divert_exhausted(
         &self,
         request: &Request,

@@ -80,8 +80,8 @@ impl Session {
         self.outgoing.send(outgoing).is_ok()
     }
 
-    /// Sends a request to the client. The receiver gets its response, unless the request is one-way. `None` if the client
-    /// does not read.
+    /// Sends a request to the client. The receiver gets its response, unless the request is one-way. `None` if the
+    /// client does not read.
     pub(super) fn call(&self, mut frame: Frame, memory: Reservation) -> Option<oneshot::Receiver<Frame>> {
         let slot = Arc::clone(&self.unsent).try_acquire_owned().ok()?;
         let (reply, answer) = oneshot::channel();

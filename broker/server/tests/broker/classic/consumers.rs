@@ -135,13 +135,19 @@ async fn only_the_latest_delivery_of_a_popped_message_can_be_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commits_take_effect_in_order_and_before_a_member_leaves() {
+async fn one_way_commits_take_effect_in_order_and_before_the_offset_is_read() {
     let (_server, mut client) = start().await;
-    for request in [send("a", ""), commit(0)] {
+    for request in [send("a", ""), send("b", ""), commit(0)] {
         client.ok(request).await;
     }
-    let commits = [1, 0].map(|offset| Frame { kind: FrameKind::OneWay, ..commit(offset) }.encode());
-    client.stream.write_all(&commits.concat()).await.unwrap();
-    client.ok(Frame::new(UNREGISTER_CLIENT)).await;
-    assert_eq!(number(&client.ok(on_queue(QUERY_CONSUMER_OFFSET, "t")).await, "offset"), 0);
+    for offsets in [[1, 0], [1, 2]] {
+        let [first, second] =
+            offsets.map(|offset| Frame { kind: FrameKind::OneWay, ..commit(offset) }.encode());
+        client
+            .stream
+            .write_all(&[first, second, on_queue(QUERY_CONSUMER_OFFSET, "t").encode()].concat())
+            .await
+            .unwrap();
+        assert_eq!(number(&client.response(0).await, "offset"), offsets[1]);
+    }
 }

@@ -1,4 +1,4 @@
-//! The requests of `mqadmin`, `DefaultMQAdminExt` and the dashboard. They ask each broker group, and add the answers up.
+//! The requests of `mqadmin`, `DefaultMQAdminExt` and the dashboard. They ask each broker group on its own.
 
 mod clients;
 mod lookup;
