@@ -217,10 +217,18 @@ mod tests {
         );
         assert!(TopicName::new("a-Z_0%9|").is_ok());
         assert_eq!(topic_problem(""), NameProblem::Empty);
-        for reserved in ["TBW102", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRACE_TOPIC", "rmq_sys_wheel_timer"] {
+        for reserved in ["TBW102", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC", "rmq_sys_wheel_timer"] {
             assert_eq!(topic_problem(reserved), NameProblem::Reserved, "{reserved}");
         }
         assert!(TopicName::new("TBW1021").is_ok());
+    }
+
+    #[test]
+    fn only_the_exact_name_of_the_trace_topic_may_have_the_system_prefix() {
+        assert!(TopicName::new("RMQ_SYS_TRACE_TOPIC").unwrap().is_trace());
+        for reserved in ["rmq_sys_trace_topic", "RMQ_SYS_TRACE_TOPIC2"] {
+            assert_eq!(topic_problem(reserved), NameProblem::Reserved, "{reserved}");
+        }
     }
 
     #[test]
