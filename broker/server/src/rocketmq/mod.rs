@@ -2,7 +2,7 @@
 //!
 //! Every call is independent of earlier calls: clients may switch brokers at any time.
 //!
-//! - `service`: the gRPC service. `auth`: authentication and authorization in front of it.
+//! - `service`: the gRPC service. `auth`: authentication and authorization of its calls.
 //! - `classic`: the remoting protocol of older clients, on the same catalog, forwarder and users.
 //! - `forward`: runs calls on the leader of their broker group.
 //! - Calls: `send`, `receive`, `pull`, `acknowledge`, `change_visibility`, `dead_letter`, `end_transaction`, `recall`,
@@ -66,7 +66,6 @@ use mainstay_record::GroupId;
 use tokio_util::sync::CancellationToken;
 
 use self::auth::Authorizer;
-pub use self::auth::AuthorizingService;
 use self::auto_renewal::Renewals;
 use self::caller::Origin;
 use self::catalog::Catalog;
@@ -172,12 +171,10 @@ impl ClientApi {
     }
 
     /// The service for the client port.
-    pub fn for_clients(&self) -> MessagingServiceServer<AuthorizingService> {
-        let authorizer = self.inner.authorizer.clone();
+    pub fn for_clients(&self) -> MessagingServiceServer<ClientService> {
         let service = ClientService::new(self.clone(), Origin::Client);
         let max_bytes = MAX_CALL_BYTES.min(self.inner.budget.requests.largest());
-        limited(MessagingServiceServer::new(AuthorizingService::new(service, authorizer)))
-            .max_decoding_message_size(max_bytes)
+        limited(MessagingServiceServer::new(service)).max_decoding_message_size(max_bytes)
     }
 
     /// The service for the internal port, where other brokers forward calls of their clients. It does not check rights,

@@ -1,16 +1,16 @@
 //! Authentication and authorization of calls on the client port.
 //!
-//! - [`service`]: checks every call before it reaches the client API.
+//! - [`call`]: checks every call before it reaches the client API.
 //! - [`required_rights`]: the rights that each request needs.
 //! - [`date_check`], [`request_date`], [`replays`]: whether a signed date is current and was not replayed.
 //!
 //! Every refusal is `UNAUTHORIZED` with a reason. No refusal tells whether an access key exists.
 
+mod call;
 mod date_check;
 mod replays;
 mod request_date;
 mod required_rights;
-mod service;
 
 use std::sync::{Arc, LazyLock};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -23,7 +23,6 @@ use tonic::metadata::MetadataMap;
 use self::date_check::DateCheck;
 pub(super) use self::required_rights::RequiredRights;
 use self::required_rights::UserRights;
-pub use self::service::AuthorizingService;
 use super::names::full_name;
 use super::refusal::{Checked, Refusal};
 use crate::config::{Administrator, Auth, CurrentAdministrator};
