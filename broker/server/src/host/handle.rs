@@ -23,7 +23,7 @@ use tracing::Instrument;
 use super::batches::{BatchReader, Batches};
 use super::clock::Clock;
 use super::pending_poll::PendingPoll;
-use crate::memory::CallShares;
+use crate::memory::{CallShares, Reservation, field_bytes};
 use crate::spans;
 
 /// Bytes that a record takes in a batch in addition to its content.
@@ -66,17 +66,33 @@ impl GroupHandle {
         commands: Vec<Command>,
         deadline: Instant,
     ) -> Result<Vec<Outcome>, ProposeError> {
-        let bytes = commands.iter().map(|command| command.encoded_len_hint() + RECORD_OVERHEAD).sum();
-        if bytes > MAX_BATCH_RECORD_BYTES {
-            return Err(ProposeError::TooLarge);
-        }
+        let room = self.reserve_proposal(batch_bytes(&commands)?, deadline).await?;
+        self.propose_reserved(commands, room, deadline).await
+    }
+
+    /// Waits for memory for commands of so many bytes.
+    pub(crate) async fn reserve_proposal(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<Reservation, ProposeError> {
         let share = self.shared.room.of(bytes);
-        let room = match share.try_reserve(bytes) {
-            Some(room) => room,
+        match share.try_reserve(bytes) {
+            Some(room) => Ok(room),
             None => Box::pin(tokio::time::timeout_at(deadline.into(), share.reserve(bytes)))
                 .await
-                .map_err(|_| ProposeError::Overloaded)?,
-        };
+                .map_err(|_| ProposeError::Overloaded),
+        }
+    }
+
+    /// Like [`Self::propose_many`], for commands whose memory was reserved before they were decoded.
+    pub(crate) async fn propose_reserved(
+        &self,
+        commands: Vec<Command>,
+        room: Reservation,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>, ProposeError> {
+        let bytes = batch_bytes(&commands)?;
         let (reply, answer) = oneshot::channel();
         let since = Instant::now();
         let span = spans::of_proposal(commands.len());
@@ -165,7 +181,7 @@ impl GroupHandle {
         }
     }
 
-    /// Reads messages in the order of `records` until their bodies have `bytes` in total, and stops before the first
+    /// Reads messages in the order of `records` until they take `bytes` of memory, and stops before the first
     /// body that is larger than `largest` bytes. Small messages do not keep their batch in memory. `adapt` may
     /// change a message and says how many bytes it counts as.
     pub async fn load_within(
@@ -190,7 +206,7 @@ impl GroupHandle {
                 if length > largest {
                     return loaded;
                 }
-                size += length;
+                size += length + stored.as_ref().map_or(0, |(stored, _)| field_bytes(&stored.publish));
                 loaded.push(stored.map(|(stored, batch)| detach_body(stored, batch)));
                 if size >= bytes {
                     break;
@@ -257,4 +273,10 @@ impl GroupHandle {
     fn send(&self, input: Input) -> Result<(), ProposeError> {
         self.shared.inputs.send(input).map_err(|_| ProposeError::ShuttingDown)
     }
+}
+
+/// Bytes that the commands take in a batch.
+fn batch_bytes(commands: &[Command]) -> Result<usize, ProposeError> {
+    let bytes = commands.iter().map(|command| command.encoded_len_hint() + RECORD_OVERHEAD).sum();
+    if bytes > MAX_BATCH_RECORD_BYTES { Err(ProposeError::TooLarge) } else { Ok(bytes) }
 }

@@ -5,6 +5,7 @@
 //! because an acknowledgement must not wait behind large messages.
 
 mod answers;
+mod decoded;
 mod default_budget;
 mod requests;
 
@@ -14,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::answers::{AnswerReservation, AnswerShares};
+pub(crate) use self::decoded::{FIELD_OVERHEAD, field_bytes};
 pub(crate) use self::default_budget::default_budget;
 pub(crate) use self::requests::MemoryLimitLayer;
 

@@ -23,7 +23,7 @@ pub(super) const COPIES_PER_MESSAGE: usize = 2;
 /// Limits of one part.
 #[derive(Debug, Clone, Copy)]
 struct PartSize {
-    /// The part ends after this many bytes of message bodies.
+    /// The part ends after this many bytes of messages.
     bytes: usize,
     /// Size in bytes of the largest body in the part.
     largest: usize,

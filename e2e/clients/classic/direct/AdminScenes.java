@@ -31,8 +31,9 @@ final class AdminScenes {
         topic(admin, stage.name + "-made");
         group(admin, stage.name + "-made");
         var runtime = admin.client().fetchBrokerRuntimeStats(admin.address()).getTable();
-        Stage.expect(runtime.keySet().containsAll(List.of("brokerVersionDesc", "putTps", "msgPutTotalTodayNow")),
-            "the runtime statistics are " + runtime);
+        // The dashboard fails without one of these.
+        var needed = List.of("brokerVersionDesc", "putTps", "getTotalTps", "msgPutTotalTodayNow");
+        Stage.expect(runtime.keySet().containsAll(needed), "the runtime statistics are " + runtime);
     }
 
     private static void topic(Administrator admin, String name) throws Exception {

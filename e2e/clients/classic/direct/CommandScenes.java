@@ -14,6 +14,7 @@ import org.apache.rocketmq.tools.command.consumer.ConsumerProgressSubCommand;
 import org.apache.rocketmq.tools.command.consumer.DeleteSubscriptionGroupCommand;
 import org.apache.rocketmq.tools.command.consumer.UpdateSubGroupSubCommand;
 import org.apache.rocketmq.tools.command.message.QueryMsgByKeySubCommand;
+import org.apache.rocketmq.tools.command.offset.ResetOffsetByTimeCommand;
 import org.apache.rocketmq.tools.command.topic.DeleteTopicSubCommand;
 import org.apache.rocketmq.tools.command.topic.TopicListSubCommand;
 import org.apache.rocketmq.tools.command.topic.TopicRouteSubCommand;
@@ -49,6 +50,7 @@ final class CommandScenes {
         run(new ConsumerConnectionSubCommand(), "-g " + stage.name, "CLUSTERING");
         run(new ConsumerProgressSubCommand(), "-g " + stage.name, "Diff Total");
         run(new QueryMsgByKeySubCommand(), "-k key -t " + stage.name, id);
+        run(new ResetOffsetByTimeCommand(), "-s now -g " + stage.name + " -t " + stage.name, admin.broker());
         run(new DeleteSubscriptionGroupCommand(), cluster + " -g " + made, "success");
         run(new DeleteTopicSubCommand(), cluster + " -t " + made, "NameServer success");
         Stage.expect(!admin.client().fetchAllTopicList().getTopicList().contains(made), "the deleted topic is listed");

@@ -15,7 +15,7 @@ use futures::{FutureExt, StreamExt};
 use mainstay_remoting::{Frame, FrameKind, response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use tracing::{debug, warn};
@@ -39,15 +39,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A frame that is half read holds memory, so each part of it has to arrive in time.
 const PART_BYTES: usize = 256 << 10;
 const PART_TIMEOUT: Duration = Duration::from_secs(5);
-/// By then the client has long given up its request.
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a frame to get memory, and again to arrive. By then the client has long given up its request.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time in which a client has to take so many bytes.
 fn transfer_timeout(bytes: usize) -> Duration {
     Duration::from_secs(10) + Duration::from_micros(2 * bytes as u64)
 }
 
-/// What a request holds until its response is written.
+/// The memory and the slot that a request holds until its response is written.
 #[derive(Debug)]
 pub(super) struct Admission {
     pub(super) _memory: Reservation,
@@ -131,11 +131,12 @@ impl ClassicApi {
         let length = start.len() + Frame::remaining_length(start).map_err(invalid)?;
         let slot = Arc::clone(slots).acquire_owned().await.ok();
         let bytes = length + REQUEST_OVERHEAD;
-        let memory = timeout(MEMORY_TIMEOUT, self.inner.budget.requests.of(bytes).reserve(bytes)).await?;
+        let memory = timeout(FRAME_TIMEOUT, self.inner.budget.requests.of(bytes).reserve(bytes)).await?;
         let mut frame = vec![0; length];
         frame[..start.len()].copy_from_slice(&start);
+        let until = Instant::now() + FRAME_TIMEOUT;
         for part in frame[start.len()..].chunks_mut(PART_BYTES) {
-            timeout(PART_TIMEOUT, socket.read_exact(part)).await??;
+            timeout_at(until.min(Instant::now() + PART_TIMEOUT), socket.read_exact(part)).await??;
         }
         Ok(Incoming {
             frame: Frame::decode(&frame.into()).map_err(invalid)?,

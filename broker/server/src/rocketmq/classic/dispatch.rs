@@ -61,8 +61,8 @@ impl ClassicApi {
             GET_BROKER_CLUSTER_INFO => return Ok(self.cluster_info(request)),
             CHECK_CLIENT_CONFIG => return self.check_subscription(request),
             HEART_BEAT => self.register(request, session).boxed(),
-            UNREGISTER_CLIENT => session.commits.handover(self.unregister(request, session)).boxed(),
-            UNLOCK_BATCH_MQ => session.commits.handover(own_leader()).boxed(),
+            UNREGISTER_CLIENT => session.commits.on_release(self.unregister(request, session)).boxed(),
+            UNLOCK_BATCH_MQ => session.commits.on_release(own_leader()).boxed(),
             UPDATE_CONSUMER_OFFSET | QUERY_CONSUMER_OFFSET => {
                 session.commits.on_queue(request, own_leader()).boxed()
             }

@@ -18,7 +18,7 @@ use mainstay_remoting::{Frame, response};
 
 use super::exchange::{Ends, Failure, Request, Response, refuse};
 use crate::host::StoredMessage;
-use crate::memory::AnswerReservation;
+use crate::memory::{AnswerReservation, FIELD_OVERHEAD};
 use crate::rocketmq::ClientApi;
 use crate::rocketmq::compression::Codecs;
 use crate::rocketmq::limits::MAX_BODY_BYTES;
@@ -53,6 +53,12 @@ const TRANSIENT: [&str; 9] = [
 /// Leaves room for the properties that a retry adds.
 const MAX_PROPERTIES_BYTES: usize = 32_000;
 const MAX_ID_BYTES: usize = 128;
+/// A message trace has a key for each of up to a thousand messages. Any further keys are stored together as the last.
+const MAX_KEYS: usize = 1024;
+/// Keys and properties of all messages of one send.
+const MAX_FIELDS: usize = 1 << 18;
+/// Bytes of a decoded message besides its body, its keys and its properties: command, outcome and allocations.
+const MESSAGE_OVERHEAD: usize = 512;
 const COMPRESSED: i32 = 1;
 const HALF: i32 = 4;
 const COMMITTED: i32 = 8;
@@ -61,7 +67,24 @@ pub(super) fn illegal(why: impl ToString) -> Failure {
     refuse(response::MESSAGE_ILLEGAL, why)
 }
 
-/// What the messages of one send have in common.
+/// Bytes of memory that these messages will take once they are decoded.
+pub(super) fn decoded_bytes(messages: &[SentMessage<'_>]) -> Result<usize, Failure> {
+    let fields_of = |(name, value): (&str, &str)| match name {
+        KEYS => value.splitn(MAX_KEYS, ' ').count(),
+        _ => 1,
+    };
+    let fields: usize = messages.iter().flat_map(|sent| properties(sent.properties)).map(fields_of).sum();
+    if fields > MAX_FIELDS {
+        return Err(illegal(format!(
+            "the batch has {fields} keys and properties, at most {MAX_FIELDS} are allowed"
+        )));
+    }
+    let bytes: usize =
+        messages.iter().map(|sent| MESSAGE_OVERHEAD + sent.body.len() + sent.properties.len()).sum();
+    Ok(bytes + fields * FIELD_OVERHEAD)
+}
+
+/// The fields that the messages of one send have in common.
 pub(super) struct Envelope<'a> {
     pub(super) topic: &'a Topic,
     pub(super) queue: QueueId,
@@ -102,7 +125,7 @@ impl Envelope<'_> {
             match name {
                 UNIQUE_KEY => publish.message_id = value.to_owned(),
                 TAGS => publish.tag = Some(value.to_owned()),
-                KEYS => publish.keys = value.split(' ').map(str::to_owned).collect(),
+                KEYS => publish.keys = value.splitn(MAX_KEYS, ' ').map(str::to_owned).collect(),
                 TRACE_CONTEXT => publish.trace_context = Some(value.to_owned()),
                 _ if TRANSIENT.contains(&name) => {}
                 _ => publish.properties.push((name.to_owned(), value.to_owned())),
@@ -174,7 +197,7 @@ fn number(properties: &str, name: &str) -> Result<Option<u64>, Failure> {
     Ok(parsed.filter(|number| *number > 0).map(i64::unsigned_abs))
 }
 
-fn at_most(what: &str, bytes: usize, max: usize) -> Result<(), Failure> {
+pub(super) fn at_most(what: &str, bytes: usize, max: usize) -> Result<(), Failure> {
     if bytes <= max {
         Ok(())
     } else {

@@ -48,7 +48,7 @@ pub(crate) struct ClassicApi {
     admin: AdminService,
 }
 
-/// What this broker knows about clients besides the log.
+/// The state of clients that is not in the log.
 #[derive(Debug, Default)]
 pub(super) struct SharedState {
     sessions: session::Sessions,
@@ -86,12 +86,16 @@ impl ClassicApi {
 
     /// Writes commands to the log in one batch. Fails if the state machine refuses one of them.
     async fn write(&self, commands: Vec<Command>, deadline: Instant) -> Result<Vec<Outcome>, Failure> {
-        let outcomes = self.inner.group.propose_many(commands, deadline).await?;
-        for outcome in &outcomes {
-            if let Outcome::Refused(refusal) = outcome {
-                return Err(error_codes::state_refusal(refusal).into());
-            }
-        }
-        Ok(outcomes)
+        all_applied(self.inner.group.propose_many(commands, deadline).await?)
     }
+}
+
+/// Fails if the state machine has refused one of the commands.
+fn all_applied(outcomes: Vec<Outcome>) -> Result<Vec<Outcome>, Failure> {
+    for outcome in &outcomes {
+        if let Outcome::Refused(refusal) = outcome {
+            return Err(error_codes::state_refusal(refusal).into());
+        }
+    }
+    Ok(outcomes)
 }

@@ -14,12 +14,13 @@ use super::ClassicApi;
 use super::exchange::{Failure, Handled, Request, ok, refuse};
 use super::names::topic_deleted;
 
-/// Makes a one-way commit take effect before its connection commits or reads the same offset again, or hands its
-/// queues over. Tokio's locks serve their waiters in order.
+/// Makes a one-way commit take effect before its connection commits or reads the same offset again, or releases its
+/// queues. Tokio's locks serve their waiters in order.
 #[derive(Debug, Default)]
 pub(super) struct CommitOrder {
-    handover: RwLock<()>,
-    lanes: [Mutex<()>; 32],
+    release: RwLock<()>,
+    /// Queues share these locks by their hash.
+    stripes: [Mutex<()>; 32],
 }
 
 impl CommitOrder {
@@ -27,14 +28,16 @@ impl CommitOrder {
         let queue = foldhash::fast::FixedState::default()
             .hash_one(["topic", "queueId"].map(|name| request.fields.get(name)));
         // Yielding before a lock would let a later request pass.
-        let locks =
-            futures::future::join(self.handover.read(), self.lanes[queue as usize % self.lanes.len()].lock());
+        let locks = futures::future::join(
+            self.release.read(),
+            self.stripes[queue as usize % self.stripes.len()].lock(),
+        );
         let _locks = unconstrained(locks).await;
         work.await
     }
 
-    pub(super) async fn handover(&self, work: impl Future<Output = Handled>) -> Handled {
-        drop(unconstrained(self.handover.write()).await);
+    pub(super) async fn on_release(&self, work: impl Future<Output = Handled>) -> Handled {
+        drop(unconstrained(self.release.write()).await);
         work.await
     }
 }

@@ -6,13 +6,22 @@ use mainstay_remoting::{Frame, WireError, request, response};
 
 use super::ClassicApi;
 use super::exchange::{Handled, Request, ok, refuse};
+use super::message::at_most;
 use super::send::{SendFields, sent_properties};
+use crate::rocketmq::limits::MAX_BODY_BYTES;
 use crate::rocketmq::send::now;
+
+/// Clients append this to the name of the cluster.
+pub(super) const REPLY_TOPIC_SUFFIX: &str = "_REPLY_TOPIC";
 
 impl ClassicApi {
     pub(super) async fn reply(&self, request: &Request) -> Handled {
         let (names, long) = (SendFields::of(request), &SendFields::LONG);
-        self.require(request, Action::Publish, Resource::Topic(request.fields.text(names.topic)?))?;
+        // The right does not depend on the topic that the sender names, because no reply is stored there.
+        let topic = format!("{}{REPLY_TOPIC_SUFFIX}", self.inner.config.cluster);
+        self.require(request, Action::Publish, Resource::Topic(&topic))?;
+        // A frame that is too large would make the producer close its connection.
+        at_most("the reply", request.body.len() + sent_properties(request).len(), MAX_BODY_BYTES)?;
         let client = property(sent_properties(request), "REPLY_TO_CLIENT")
             .ok_or(WireError::Missing("property REPLY_TO_CLIENT"))?;
         let mut push = Frame::new(request::PUSH_REPLY_MESSAGE_TO_CLIENT)

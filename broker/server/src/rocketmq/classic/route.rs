@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::ClassicApi;
 use super::exchange::{Handled, Request, Response, ok_json, refuse};
+use super::reply::REPLY_TOPIC_SUFFIX;
 use crate::config::BrokerGroup;
 use crate::rocketmq::route::broker_name;
 
@@ -31,7 +32,7 @@ impl ClassicApi {
         // Admin clients find the brokers by the name of the cluster.
         let is_built_in = name
             .strip_prefix(config.cluster.as_str())
-            .is_some_and(|rest| ["", "_REPLY_TOPIC"].contains(&rest));
+            .is_some_and(|rest| ["", REPLY_TOPIC_SUFFIX].contains(&rest));
         match self.permitted_topic(request, name).await {
             Ok(topic) => {
                 Ok(self

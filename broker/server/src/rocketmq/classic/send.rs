@@ -19,12 +19,12 @@ use mainstay_remoting::message::{OffsetId, SentMessage};
 use mainstay_remoting::message::{decode_batch, id_in_recall_handle, property, recall_handle};
 use mainstay_remoting::{Frame, request, response};
 
-use super::ClassicApi;
 use super::dispatch::REPUBLISH;
 use super::exchange::{Ends, Failure, Handled, Request, ok, refuse};
-use super::message::{Envelope, PRODUCER_GROUP, REGION, UNIQUE_KEY, illegal};
+use super::message::{Envelope, PRODUCER_GROUP, REGION, UNIQUE_KEY, decoded_bytes, illegal};
 use super::relay::Executor;
 use super::session::Session;
+use super::{ClassicApi, all_applied};
 use crate::rocketmq::ClientApi;
 use crate::rocketmq::error_codes::unexpected_outcome;
 use crate::rocketmq::limits::MAX_BODY_BYTES;
@@ -115,13 +115,15 @@ impl ClassicApi {
             ));
         }
         let envelope = self.envelope(request, &topic)?;
-        let mut messages = messages(request, &envelope)?;
+        let sent = sent_messages(request)?;
+        let room = self.inner.group.reserve_proposal(decoded_bytes(&sent)?, request.deadline()).await?;
+        let mut messages = decode(request, &envelope, sent)?;
         if let Some(group) = topic.name.retry_group() {
             Box::pin(self.divert_exhausted(request, &group, &mut messages)).await?;
         }
-        let outcomes =
-            self.write(messages.into_iter().map(Command::Publish).collect(), request.deadline()).await?;
-        self.send_response(request, &envelope, &outcomes)
+        let commands = messages.into_iter().map(Command::Publish).collect();
+        let outcomes = self.inner.group.propose_reserved(commands, room, request.deadline()).await?;
+        self.send_response(request, &envelope, &all_applied(outcomes)?)
     }
 
     fn envelope<'a>(&self, request: &Request, topic: &'a Topic) -> Result<Envelope<'a>, Failure> {
@@ -191,26 +193,38 @@ impl ClassicApi {
     }
 }
 
-fn messages(request: &Request, envelope: &Envelope<'_>) -> Result<Vec<Publish>, Failure> {
-    let names = SendFields::of(request);
-    if request.code != request::SEND_BATCH_MESSAGE && !request.fields.is_true(names.batch) {
-        let sent = SentMessage {
-            flag: request.fields.required(names.flag)?,
+fn is_batch(request: &Request) -> bool {
+    request.code == request::SEND_BATCH_MESSAGE || request.fields.is_true(SendFields::of(request).batch)
+}
+
+fn sent_messages(request: &Request) -> Result<Vec<SentMessage<'_>>, Failure> {
+    if !is_batch(request) {
+        return Ok(vec![SentMessage {
+            flag: request.fields.required(SendFields::of(request).flag)?,
             body: request.body.clone(),
             properties: sent_properties(request),
-        };
-        return Ok(vec![envelope.publish(sent)?]);
+        }]);
     }
     if !(1..=MAX_BODY_BYTES).contains(&request.body.len()) {
         return Err(illegal(format!("a batch has 1 to {MAX_BODY_BYTES} bytes")));
     }
-    let queued = |sent| match envelope.publish(sent)? {
-        Publish { kind: MessageKind::Delay { .. } | MessageKind::Transaction { .. }, .. } => {
+    decode_batch(&request.body).map_err(illegal)
+}
+
+fn decode(
+    request: &Request,
+    envelope: &Envelope<'_>,
+    sent: Vec<SentMessage<'_>>,
+) -> Result<Vec<Publish>, Failure> {
+    let publish = |sent| match envelope.publish(sent)? {
+        Publish { kind: MessageKind::Delay { .. } | MessageKind::Transaction { .. }, .. }
+            if is_batch(request) =>
+        {
             Err(illegal("a batch cannot contain delayed or transactional messages"))
         }
         message => Ok(message),
     };
-    decode_batch(&request.body).map_err(illegal)?.into_iter().map(queued).collect()
+    sent.into_iter().map(publish).collect()
 }
 
 /// Executes [`REPUBLISH`].

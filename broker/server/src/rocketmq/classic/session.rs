@@ -30,7 +30,7 @@ pub(super) struct Outgoing {
     pub(super) _admission: Admission,
 }
 
-/// What the requests on a connection have said about its client.
+/// The client of a connection, as its requests have described it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Identity {
     pub(super) client: String,

@@ -41,6 +41,9 @@ async fn every_request_but_a_route_needs_a_signature_and_a_right() {
         commit(1),
         send_back(sent, 0),
         set(send("a", ""), "b", "%RETRY%g"),
+        on_queue(GET_CONSUMER_LIST_BY_GROUP, "t"),
+        lock(LOCK_BATCH_MQ, "a"),
+        lock(UNLOCK_BATCH_MQ, "a"),
         on_queue(UNREGISTER_CLIENT, "t").with("clientID", "a"),
     ] {
         assert_eq!(only_topic.call(request.clone()).await.code, NO_PERMISSION, "{request:?}");
@@ -57,4 +60,15 @@ async fn every_request_but_a_route_needs_a_signature_and_a_right() {
     }
     server.propose(users::change_secret("owner")).await;
     assert_eq!(owner.call(send("a", "")).await.code, NO_PERMISSION);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reply_needs_the_right_to_the_reply_topic_whichever_topic_it_names() {
+    let server = server::start_with(users::with_auth).await;
+    let reply = |body: Vec<u8>| Frame { code: SEND_REPLY_MESSAGE_V2, ..send(body, "REPLY_TO_CLIENT=asker") };
+    let mut stranger = user(&server, "stranger", &["publish:topic:t"]).await;
+    assert_eq!(stranger.call(reply(vec![0])).await.code, NO_PERMISSION);
+    let mut replier = user(&server, "replier", &["publish:topic:dev_REPLY_TOPIC"]).await;
+    assert_eq!(replier.call(reply(vec![0])).await.code, SYSTEM_ERROR, "the asker is not connected");
+    assert_eq!(replier.call(reply(vec![0; (4 << 20) + 1])).await.code, MESSAGE_ILLEGAL);
 }

@@ -151,3 +151,22 @@ async fn one_way_commits_take_effect_in_order_and_before_the_offset_is_read() {
         assert_eq!(number(&client.response(0).await, "offset"), offsets[1]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_finds_the_first_offset_the_last_one_and_that_of_a_time() {
+    let (_server, mut client) = start().await;
+    client.ok(send("a", "")).await;
+    let first = messages(&client.ok(pull("t", 0)).await)[0].stored_at;
+    until("a message with a later time", async || {
+        let offset = number(&client.ok(send("b", "")).await, "queueOffset");
+        (messages(&client.ok(pull("t", offset)).await)[0].stored_at > first).then_some(())
+    })
+    .await;
+    let end = number(&client.ok(on_queue(GET_MAX_OFFSET, "t")).await, "offset");
+    assert_eq!(number(&client.ok(on_queue(GET_MIN_OFFSET, "t")).await, "offset"), 0);
+    assert_eq!(number(&client.ok(on_queue(GET_EARLIEST_MSG_STORETIME, "t")).await, "timestamp"), first);
+    for (time, offset) in [(0, 0), (first, 0), (first + 1, end - 1), (first + 3_600_000, end)] {
+        let found = client.ok(on_queue(SEARCH_OFFSET_BY_TIMESTAMP, "t").with("timestamp", time)).await;
+        assert_eq!(number(&found, "offset"), offset, "{time}");
+    }
+}

@@ -90,9 +90,7 @@ impl Classic {
     }
 
     async fn locks(&mut self, client: &str) -> bool {
-        let queue = json!({ "brokerName": "any", "queueId": 0, "topic": "t" });
-        let body = json!({ "clientId": client, "consumerGroup": "g", "mqSet": [queue] });
-        self.json(Frame::new(LOCK_BATCH_MQ).with_body(body.to_string())).await["lockOKMQSet"] != json!([])
+        self.json(lock(LOCK_BATCH_MQ, client)).await["lockOKMQSet"] != json!([])
     }
 }
 
@@ -144,6 +142,12 @@ fn held_pull(topic: &str, offset: u64) -> Frame {
 
 fn commit(offset: u64) -> Frame {
     on_queue(UPDATE_CONSUMER_OFFSET, "t").with("commitOffset", offset)
+}
+
+fn lock(code: i32, client: &str) -> Frame {
+    let queue = json!({ "brokerName": "any", "queueId": 0, "topic": "t" });
+    Frame::new(code)
+        .with_body(json!({ "clientId": client, "consumerGroup": "g", "mqSet": [queue] }).to_string())
 }
 
 fn heartbeat(client: &str) -> Frame {

@@ -2,6 +2,11 @@
 
 use super::*;
 
+fn query(key: &str) -> Frame {
+    let frame = on_queue(QUERY_MESSAGE, "t").with("key", key).with("maxNum", 9);
+    frame.with("beginTimestamp", 0).with("endTimestamp", i64::MAX)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_send_creates_its_topic_with_the_queues_of_the_default_route() {
     let server = server::start_with(|config| {
@@ -67,13 +72,6 @@ async fn a_batch_is_stored_in_a_row_and_a_key_is_found_behind_it() {
         (number(&sent, "queueOffset"), sent.fields.text("msgId").unwrap().split(',').count()),
         (1, 300)
     );
-    let query = |key| {
-        on_queue(QUERY_MESSAGE, "t")
-            .with("key", key)
-            .with("maxNum", 9)
-            .with("beginTimestamp", 0)
-            .with("endTimestamp", i64::MAX)
-    };
     assert_eq!(bodies(&client.ok(query("k2")).await), ["wanted"]);
     assert_eq!(client.call(query("k")).await.code, QUERY_NOT_FOUND);
     let filtered = client.call(set(pull("t", 0), "sysFlag", 4).with("subscription", "TagA")).await;
@@ -113,4 +111,25 @@ async fn only_the_first_decision_about_the_right_half_message_counts() {
         client.call(request).await;
         assert_eq!(number(&client.ok(on_queue(GET_MAX_OFFSET, "t")).await, "offset"), stored);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_and_properties_count_as_memory() {
+    let (_server, mut client) = start().await;
+    let keys = format!("{}last", "k ".repeat(5000));
+    for _ in 0..8 {
+        client.ok(send("a", &format!("KEYS={keys}"))).await;
+    }
+    let pulled = client.ok(pull("t", 0)).await;
+    assert_eq!(messages(&pulled).len(), 1, "the keys of one message fill a part of an answer");
+    assert_eq!(property(messages(&pulled)[0].properties, "KEYS"), Some(&*keys));
+    assert_eq!(bodies(&client.ok(query("last")).await).len(), 8);
+
+    let properties = "k\u{1}v\u{2}".repeat(4096);
+    let message = [&[0; 19][..], b"\x01a\x40\0", properties.as_bytes()].concat();
+    let batch = |messages| Frame { code: SEND_BATCH_MESSAGE, ..send(message.repeat(messages), "") };
+    client.ok(batch(2)).await;
+    let refused = client.call(batch(65)).await;
+    assert_eq!(refused.code, MESSAGE_ILLEGAL);
+    assert_eq!(refused.remark, "the batch has 266240 keys and properties, at most 262144 are allowed");
 }

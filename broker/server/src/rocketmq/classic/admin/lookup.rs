@@ -76,8 +76,8 @@ impl ClassicApi {
             let (loaded, _memory) = self.load(request, &records, Codecs::CLASSIC).await?;
             for (StoredMessage { publish, .. }, at) in loaded.iter().zip(messages.iter().rev()) {
                 offsets.end = at.offset.0;
-                if wanted > 0 && (publish.message_id == key || publish.keys.iter().any(|other| other == key))
-                {
+                let mut keys = publish.keys.iter().flat_map(|keys| keys.split(' '));
+                if wanted > 0 && (publish.message_id == key || keys.any(|other| other == key)) {
                     writer.push(publish, Some(&queue), *at);
                     wanted -= 1;
                 }

@@ -90,6 +90,7 @@ impl ClassicApi {
             "brokerVersion": ok().version.to_string(),
             "brokerVersionDesc": concat!("Mainstay_", env!("CARGO_PKG_VERSION")),
             "commitLogDiskRatio": format!("{:.4}", used / (1.0 + used + log.available() as f64)),
+            "getTotalTps": rate(1),
             "getTransferedTps": rate(1),
             "getTransferredTps": rate(1),
             "putTps": rate(0),

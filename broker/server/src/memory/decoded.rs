@@ -1,0 +1,13 @@
+//! The memory that keys and properties take once they are decoded. Short ones take twenty times their size on the wire.
+
+use mainstay_messaging::Publish;
+
+/// Bytes of a decoded key or property besides its text: up to two strings, each with an allocation of its own.
+pub(crate) const FIELD_OVERHEAD: usize = 2 * (size_of::<String>() + 32);
+
+/// Bytes of the keys and properties of a decoded message.
+pub(crate) fn field_bytes(message: &Publish) -> usize {
+    let keys = message.keys.iter().map(String::len);
+    let properties = message.properties.iter().map(|(name, value)| name.len() + value.len());
+    keys.chain(properties).map(|text| FIELD_OVERHEAD + text).sum()
+}
