@@ -53,7 +53,7 @@ default
 # networks there only with a right to `endpoints/restricted`, which no other distribution knows.
 - apiGroups: [""]
   resources: [endpoints, endpoints/restricted]
-  verbs: [get, create, patch]
+  verbs: [get, list, watch, create, patch]
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [list, delete]

@@ -19,8 +19,14 @@ use tracing::warn;
 use super::{apply, resources::objects::Kind};
 use crate::names;
 
-const KINDS: [Kind; 5] =
-    [Kind::Service, Kind::ConfigMap, Kind::PodDisruptionBudget, Kind::StatefulSet, Kind::BrokerGroup];
+const KINDS: [Kind; 6] = [
+    Kind::Service,
+    Kind::Endpoints,
+    Kind::ConfigMap,
+    Kind::PodDisruptionBudget,
+    Kind::StatefulSet,
+    Kind::BrokerGroup,
+];
 
 /// Namespace and name of a cluster.
 pub type ClusterKey = (String, String);

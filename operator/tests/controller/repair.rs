@@ -38,6 +38,11 @@ async fn deleted_and_changed_objects_are_restored_soon() {
     let before = owned(&api);
     let kinds: BTreeSet<&str> = before.iter().filter_map(|(_, object)| object["kind"].as_str()).collect();
     assert_eq!(kinds.len(), 6, "{kinds:?}");
+    // Each object goes alone first, because the repair of one would hide that the others are not watched.
+    for (path, _) in &before {
+        api.remove(path);
+        eventually(path, || api.get(path)).await;
+    }
     before.iter().for_each(|(path, _)| api.remove(path));
     eventually("all objects", || before.iter().all(|(path, _)| api.get(path).is_some()).then_some(())).await;
 

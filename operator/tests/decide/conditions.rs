@@ -142,6 +142,21 @@ fn a_group_that_would_not_survive_the_leaders_node_is_not_ready_for_a_failover()
     for (mode, nodes) in [(Mode::Raft, &["a", "b", "b"][..]), (Mode::Async, &["a", "a", "b"][..])] {
         let (status, _, message) = on_nodes(mode, nodes);
         assert!(status, "{mode:?} {nodes:?}: {message}");
-        assert!(message.ends_with("but all replicas are in zone north"), "{message}");
+        assert!(
+            message.contains("but the leader shares zone north with orders-0-1, orders-0-2"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn the_leaders_zone_is_named_if_a_failover_needs_a_replica_in_it() {
+    for (zones, is_named) in [(["a", "a", "b"], true), (["a", "b", "b"], false), (["a", "b", "c"], false)] {
+        let mut observed = led(Mode::Raft, 3, 0, 1);
+        for (member, zone) in observed.members.iter_mut().zip(zones) {
+            member.pod.as_mut().expect("has a pod").zone = Some(zone.to_owned());
+        }
+        let (status, _, message) = condition(&observed, "FailoverReady");
+        assert_eq!((status, message.contains("zone a with orders-0-1;")), (true, is_named), "{message}");
     }
 }

@@ -60,7 +60,7 @@ fn any_replication() -> impl Strategy<Value = (usize, Mode)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever the spec asks for, one thing after the other, the group gets there by changes that brokers accept.
+    /// The group follows any sequence of specs by changes that brokers accept.
     #[test]
     fn every_number_and_mode_is_reached(wanted in proptest::collection::vec(any_replication(), 1..5)) {
         let (mut observed, mut memory) = converged(Mode::Raft, 3);

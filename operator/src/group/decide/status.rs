@@ -13,7 +13,7 @@ use mainstay_crds::{
 
 use super::{
     leader::{Leader, Leadership},
-    observed::{Disk, Member, Mode, Observed, Report, Role, refusal},
+    observed::{Disk, Member, Mode, Observed, Pod, Report, Role, refusal},
     pod_failure,
     voters::Voters,
 };
@@ -263,7 +263,8 @@ fn failover_ready(observed: &Observed, voters: &Voters, leader: Option<Leader<'_
             format!("{} cannot take over yet; the BrokerGroup's list of members says why", names.join(", "));
         return no(reason::FOLLOWERS_NOT_READY, message);
     }
-    if let Some(message) = needed_on_leaders_node(observed, leader, &able, needed) {
+    let shared = |domain, name_of| needed_beside_leader(observed, leader, &able, needed, domain, name_of);
+    if let Some(message) = shared("node", |pod| pod.node.as_deref()) {
         return no(reason::SAME_NODE, message);
     }
     if voters.replication.mode == Mode::Async {
@@ -275,38 +276,33 @@ fn failover_ready(observed: &Observed, voters: &Voters, leader: Option<Leader<'_
         }
     }
     let mut message = format!("{} replicas can take over", able.len());
-    if let Some(zone) = common_zone(observed) {
-        message += &format!(", but all replicas are in zone {zone}");
+    // The condition stays true, because many Kubernetes clusters have only one zone.
+    if let Some(warning) = shared("zone", |pod| pod.zone.as_deref()) {
+        message += &format!(", but {warning}");
     }
     ConditionUpdate::new(condition::FAILOVER_READY, true, reason::AS_EXPECTED, message)
 }
 
-/// Says so if too few of the replicas that are `able` to take over would be left without the leader's node.
-fn needed_on_leaders_node(
+/// Says so if too few of the replicas that are `able` to take over would be left without the leader's node or zone.
+fn needed_beside_leader(
     observed: &Observed,
     leader: Leader<'_>,
     able: &[(&Member, &Report)],
     needed: usize,
+    domain: &str,
+    name_of: fn(&Pod) -> Option<&str>,
 ) -> Option<String> {
-    let node_of = |member: &Member| member.pod.as_ref().and_then(|pod| pod.node.clone());
-    let node = node_of(observed.member(leader.member)?)?;
-    let beside = able.iter().filter(|(member, _)| node_of(member).as_ref() == Some(&node));
+    let name = name_of(observed.member(leader.member)?.pod.as_ref()?)?;
+    let beside = able.iter().filter(|(member, _)| member.pod.as_ref().and_then(name_of) == Some(name));
     let beside: Vec<&str> = beside.map(|(member, _)| member.name.as_str()).collect();
     let left = able.len() - beside.len();
     (left < needed).then(|| {
         format!(
-            "the leader shares node {node} with {}; without this node {left} other replicas would be left, but \
-             {needed} are needed",
+            "the leader shares {domain} {name} with {}; without this {domain} {left} other replicas would be left, \
+             but {needed} are needed",
             beside.join(", ")
         )
     })
-}
-
-/// The zone that all replicas are in, if Kubernetes tells it.
-fn common_zone(observed: &Observed) -> Option<&str> {
-    let mut zones = observed.members.iter().map(|member| member.pod.as_ref()?.zone.as_deref());
-    let first = zones.next()??;
-    zones.all(|zone| zone == Some(first)).then_some(first)
 }
 
 fn members(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> Vec<MemberStatus> {
