@@ -18,7 +18,7 @@ use crate::world::{Precision, World};
 /// Time limit for one change.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The languages besides Python.
-const LANGUAGES: [&str; 4] = ["java", "node", "go", "rust"];
+pub(crate) const LANGUAGES: [&str; 5] = ["java", "node", "go", "rust", "classic-java4"];
 /// Sends per second of each producer. In an exact run, the first one has the usual load of scenarios.
 const RATE: u32 = 20;
 
@@ -51,6 +51,16 @@ struct Stretch {
 impl<'w> Changes<'w> {
     /// Starts brokers and clients, and lets them run undisturbed for some seconds.
     pub(crate) fn start(world: &'w World, scenario: &str, spec: &str) -> Result<Self> {
+        Self::start_with(world, scenario, spec, &LANGUAGES)
+    }
+
+    /// The same with producers of only these languages besides Python.
+    pub(crate) fn start_with(
+        world: &'w World,
+        scenario: &str,
+        spec: &str,
+        languages: &[&'static str],
+    ) -> Result<Self> {
         let (deployment, _) = Deployment::apply(world, &namespace(scenario), &manifest(spec), ROLLOUT)?;
         let options = TrafficOptions { rate: Some(RATE), in_flight: 1, ..TrafficOptions::default() };
         deployment.create_topic(&options.topic, 4)?;
@@ -59,7 +69,7 @@ impl<'w> Changes<'w> {
         let mut traffic = Traffic::start(&deployment, &main)?;
         traffic.wait_acknowledged(1, ROLLOUT)?;
         if world.precision == Precision::Exact {
-            for language in LANGUAGES {
+            for &language in languages {
                 traffic.add_producer(&deployment, &TrafficOptions { language, ..options.clone() })?;
             }
             for language in ["python", "java"] {

@@ -16,5 +16,5 @@ mod world;
 pub use deployment::{Credentials, Deployment, Leader};
 pub use runner::{Outcome, run};
 pub use scenarios::{Scenario, all, short};
-pub use traffic::{Failover, Traffic, TrafficOptions};
+pub use traffic::{Failover, Order, Traffic, TrafficOptions};
 pub use world::{Precision, World};

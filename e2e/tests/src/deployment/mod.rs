@@ -354,9 +354,9 @@ impl<'w> Deployment<'w> {
             let group = || brokers.iter().filter(|other| other.group == broker.group);
             let leaders = group().filter(|other| other.role == "leader").count();
             let together = group().all(|other| other.epoch == broker.epoch);
-            let takes_part =
+            let is_active =
                 matches!(broker.role.as_str(), "leader" | "follower") && broker.problem.is_empty();
-            (leaders != 1 || !together || !takes_part).then(|| {
+            (leaders != 1 || !together || !is_active).then(|| {
                 format!("{} is {} in epoch {} {}", broker.member, broker.role, broker.epoch, broker.problem)
             })
         })

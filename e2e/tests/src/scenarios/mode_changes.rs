@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::{ONE_REPLICA, Scenario, Scope};
+use super::{ONE_REPLICA, ROLLOUT, Scenario, Scope};
 use crate::changes::{Changes, Restarts};
 use crate::world::{Precision, World};
 
@@ -44,5 +44,8 @@ fn run(world: &World) -> Result<()> {
             "{name}: the leader was {leader:?}, now it is {now:?}"
         );
     }
+    let refusal =
+        changes.deployment.scale(3, ROLLOUT).err().map(|error| format!("{error:#}")).unwrap_or_default();
+    ensure!(refusal.contains("None keeps a single copy"), "a number that does not fit the mode: {refusal}");
     changes.finish()
 }

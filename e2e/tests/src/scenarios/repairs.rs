@@ -7,7 +7,7 @@ use mainstay_clusters::wait_until;
 
 use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, manifest};
 use crate::changes::{Changes, Restarts};
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, condition, text};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -22,10 +22,10 @@ const MENDED: Duration = Duration::from_secs(20);
 
 fn run(world: &World) -> Result<()> {
     let mut changes = Changes::start(world, SCENARIO.name, THREE_REPLICAS)?;
-    changes.make("four objects deleted", Restarts::None, |deployment| {
+    changes.make("five objects deleted", Restarts::None, |deployment| {
         let config =
             deployment.kubectl(&["get", "configmaps", "--selector=mainstay.dev/group", "--output=name"])?;
-        for object in ["service/orders-0", "pdb/orders-0", config.trim()] {
+        for object in ["endpoints/orders-0-brokers", "service/orders-0", "pdb/orders-0", config.trim()] {
             deployment.delete_until_replaced(object, &[], MENDED)?;
         }
         deployment.delete_until_replaced("statefulset/orders-0", &["--cascade=orphan"], MENDED)
@@ -41,6 +41,12 @@ fn run(world: &World) -> Result<()> {
         ])?;
         wait_field(deployment, "service/orders-peers", "spec.publishNotReadyAddresses", "true")
     })?;
+    changes.make("StatefulSet changed", Restarts::None, |deployment| {
+        let (set, field) = ("statefulset/orders-0", "spec.persistentVolumeClaimRetentionPolicy.whenScaled");
+        let patch = r#"--patch={"spec": {"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}}"#;
+        deployment.kubectl(&["patch", set, patch])?;
+        wait_field(deployment, set, field, "Retain")
+    })?;
     changes.make("orphans adopted", Restarts::None, |deployment| {
         deployment.kubectl(&["delete", "brokercluster/orders", "--cascade=orphan"])?;
         let metadata = format!("metadata: {{namespace: {}, ", deployment.namespace());
@@ -53,8 +59,19 @@ fn run(world: &World) -> Result<()> {
         deployment.patch_spec(r#"{"image": "mainstay-broker:dev", "imagePullPolicy": "IfNotPresent"}"#)
     })?;
     let deployment = changes.judge()?;
+    put_into_one_zone(&deployment)?;
     delete_owners(&deployment)?;
     deployment.remove()
+}
+
+/// Since version 1.35, Kubernetes copies this label from the node. The local cluster is older and has no zones.
+fn put_into_one_zone(deployment: &Deployment<'_>) -> Result<()> {
+    deployment.kubectl(&["label", "pods", "--all", "topology.kubernetes.io/zone=north"])?;
+    wait_until("FailoverReady to name the zone", MENDED, || {
+        let found = condition(&deployment.get("brokergroup/orders-0")?, "FailoverReady");
+        Ok((!text(&found["message"]).contains("shares zone north")).then(|| found.to_string()))
+    })
+    .map(drop)
 }
 
 /// With `whenDeleted: Delete`, the volumes go with the cluster, but not with its StatefulSet.

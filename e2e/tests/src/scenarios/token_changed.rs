@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
+use mainstay_checker::{Options, longest_pause};
 use mainstay_clusters::wait_until;
 use serde_json::Value;
 
@@ -25,6 +25,8 @@ const SPEC: &str = "  replicas: 3
   internal: {authentication: Token}
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
+/// The tolerance of all scenarios that run beside others.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 fn run(world: &World) -> Result<()> {
     let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
@@ -52,7 +54,9 @@ fn run(world: &World) -> Result<()> {
     traffic.wait_acknowledged(so_far + 200, Duration::from_secs(60))?;
     let now = deployment.leader(0)?;
     ensure!(now == leader, "the leader was {leader:?}, now it is {now:?}");
-    let (report, _) = traffic.finish(&Options::default())?;
+    let (report, histories) = traffic.finish(&Options::default())?;
     ensure_clean(&report, 400)?;
+    let pause = longest_pause(&histories).context("only one message was sent")?.length();
+    ensure!(pause < LONGEST_PAUSE, "the producer paused for {pause:?}");
     deployment.remove()
 }

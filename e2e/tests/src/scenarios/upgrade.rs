@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{Scenario, Scope, THREE_REPLICAS};
-use crate::changes::{CHANGE_TIMEOUT, Changes, Restarts};
+use crate::changes::{CHANGE_TIMEOUT, Changes, LANGUAGES, Restarts};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -16,7 +16,9 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn run(world: &World) -> Result<()> {
     world.set_version("previous")?;
     let spec = format!("{THREE_REPLICAS}  internal: {{authentication: Token}}\n");
-    let mut changes = Changes::start(world, SCENARIO.name, &spec)?;
+    // The previous version does not speak the classic protocol.
+    let languages: Vec<_> = LANGUAGES.into_iter().filter(|name| !name.starts_with("classic-")).collect();
+    let mut changes = Changes::start_with(world, SCENARIO.name, &spec, &languages)?;
     changes.make("operator upgrade", Restarts::None, |deployment| {
         world.set_version("dev")?;
         // Only the new operator can report on this generation of the spec.

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use mainstay_checker::History;
 use mainstay_clusters::wait_until;
 
-use super::TrafficOptions;
+use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
 
 /// A process with one test client.
@@ -39,11 +39,17 @@ impl Client {
         if let Some(rate) = &rate {
             arguments.extend(["--rate", rate]);
         }
+        if options.order == Order::Fifo {
+            arguments.extend(["--type", "fifo"]);
+        }
         Self::start(deployment, options, endpoint, role, node, &arguments)
     }
 
     pub(super) fn consumer(deployment: &Deployment<'_>, options: &TrafficOptions) -> Result<Self> {
-        let arguments = ["consume", "--invisible", "10"];
+        let mut arguments = vec!["consume", "--invisible", "10"];
+        if options.order == Order::Fifo {
+            arguments.extend(["--order", "fifo"]);
+        }
         Self::start(deployment, options, &deployment.endpoint(), "consumer", None, &arguments)
     }
 

@@ -18,6 +18,14 @@ use crate::deployment::{Credentials, Deployment, text};
 /// comes again only after the visibility timeout.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// The order in which the consumer must get the messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    Concurrent,
+    /// Each session of the producer is a message group. Topic and consumer group must have been created as FIFO.
+    Fifo,
+}
+
 /// The load of the clients.
 #[derive(Debug, Clone)]
 pub struct TrafficOptions {
@@ -28,6 +36,7 @@ pub struct TrafficOptions {
     /// Messages per second. With `None`, the producer sends as fast as it can.
     pub rate: Option<u32>,
     pub in_flight: u32,
+    pub order: Order,
     /// The official client: a language of `e2e/clients/run`.
     pub language: &'static str,
     /// The user for producer and consumer, if the brokers require credentials.
@@ -42,6 +51,7 @@ impl Default for TrafficOptions {
             count: 0,
             rate: Some(200),
             in_flight: 16,
+            order: Order::Concurrent,
             language: "python",
             user: None,
         }
