@@ -235,11 +235,14 @@ impl Plan {
     }
 
     /// Adds a second broker group, unless the metadata group may lose what it has acknowledged: the other group would
-    /// then delete a topic that is created again. The load is low, so that two groups take no longer than one.
+    /// then delete a topic that is created again. The load is low unless a disk has to fill, so that two groups
+    /// take no longer than one.
     fn add_group(&mut self) {
-        if matches!(self.kind, Kind::Raft | Kind::Sync) && self.disk_capacity.is_none() {
+        if matches!(self.kind, Kind::Raft | Kind::Sync) {
             self.groups = 2;
-            self.producer_gap = self.producer_gap.max(200 * MILLI);
+            if self.disk_capacity.is_none() {
+                self.producer_gap = self.producer_gap.max(200 * MILLI);
+            }
         }
     }
 

@@ -58,6 +58,7 @@ fn check_coverage(statistics: &Statistics, count: u64) {
         "{statistics:?}"
     );
     assert!(statistics.refused_calls > 0, "{statistics:?}");
+    assert!(statistics.mode_changes > 0 && statistics.scale_downs > 0, "{statistics:?}");
     assert!(statistics.released > 10 * count && statistics.recalled > count, "{statistics:?}");
     assert!(
         statistics.ended_transactions > 5 * count && statistics.transaction_checks > count,
