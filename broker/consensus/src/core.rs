@@ -12,8 +12,8 @@ use crate::replication::log::LogTable;
 use crate::replication::snapshot::PendingSnapshot;
 use crate::timing::Jitter;
 use crate::{
-    Action, Event, HardState, LogIntegrity, LogSummary, Membership, Message, Mode, Moment, Problem, Role,
-    StepError, Timing,
+    Action, ElectionRole, Event, HardState, LogIntegrity, LogSummary, Membership, Message, Mode, Moment,
+    Problem, StepError, Timing,
 };
 
 /// Fixed at the start of the process.
@@ -61,7 +61,7 @@ pub(crate) enum State {
 /// The values at the last [`Action::RoleChanged`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Announced {
-    role: Role,
+    role: ElectionRole,
     epoch: Epoch,
     leader: Option<NodeId>,
     membership_version: u64,
@@ -92,7 +92,7 @@ impl Core {
         let mut jitter = Jitter::new(config.seed ^ config.node.get());
         let election_at = if alone { now } else { now.plus(jitter.within(&config.timing.election)) };
         let announced = Announced {
-            role: Role::Follower,
+            role: ElectionRole::Follower,
             epoch: hard.voted_epoch,
             leader: None,
             membership_version: memberships.current().version(),
@@ -284,11 +284,11 @@ impl Core {
         self.reset_election_timer(now);
     }
 
-    pub(crate) fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> ElectionRole {
         match self.state {
-            State::Follower => Role::Follower,
-            State::Candidate(_) => Role::Candidate,
-            State::Leader(_) => Role::Leader,
+            State::Follower => ElectionRole::Follower,
+            State::Candidate(_) => ElectionRole::Candidate,
+            State::Leader(_) => ElectionRole::Leader,
         }
     }
 

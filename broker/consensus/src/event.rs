@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstay_record::{Batch, BatchKind, EntryId, Epoch, LogIndex, NodeId, TailFate};
 
-use crate::{AppendHeader, HardState, LogBase, LogIntegrity, Membership, Message, Mode, Moment};
+use crate::{AppendHeader, HardState, LogIntegrity, Membership, Message, Mode, Moment, PrefixSummary};
 
 /// Something that happened. The time is passed beside it, see [`crate::Core::step`].
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ pub enum Event {
         /// The epoch of the leader that sent it.
         epoch: Epoch,
         /// The last entry that the snapshot covers, and what the log must know about the entries before.
-        base: LogBase,
+        base: PrefixSummary,
         /// From [`Action::SendSnapshot`].
         round: u64,
     },

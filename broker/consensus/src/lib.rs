@@ -40,6 +40,6 @@ pub use hard_state::{HardState, HardStateError};
 pub use mainstay_record::{Mode, Moment, TailFate};
 pub use membership::{Membership, MembershipError};
 pub use message::{Append, AppendHeader, AppendResponse, Message, TimeoutNow, VoteRequest, VoteResponse};
-pub use replication::log::{LogBase, LogSummary};
+pub use replication::log::{LogSummary, PrefixSummary};
 pub use timing::{Timing, TimingError};
-pub use view::{ChangeView, MemberKind, MemberView, Problem, Role, View};
+pub use view::{ChangeView, ElectionRole, MemberKind, MemberView, Problem, View};

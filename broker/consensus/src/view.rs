@@ -9,7 +9,7 @@ use crate::membership::voters::Voters;
 use crate::{LogIntegrity, Membership, Mode, Moment};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Role {
+pub enum ElectionRole {
     Follower,
     /// Campaigns, or asks whether it could win.
     Candidate,
@@ -89,7 +89,7 @@ impl Problem {
 /// The status of a member at one time, for the operator, for metrics and for the program around the core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    pub role: Role,
+    pub role: ElectionRole,
     /// The epoch this node leads, campaigns for or follows; zero before the first.
     pub epoch: Epoch,
     /// The highest epoch this node voted for or followed.

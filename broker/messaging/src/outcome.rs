@@ -42,7 +42,7 @@ pub enum Outcome {
         target: PublishTarget,
         record: RecordId,
     },
-    /// `rebalance` says whether the members have to divide the queues anew.
+    /// `rebalance` says whether the members have to divide the queues again.
     ClassicGroupChanged {
         rebalance: bool,
     },

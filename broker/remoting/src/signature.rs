@@ -1,6 +1,6 @@
 //! The signature of a request: HMAC-SHA1 of the values of its fields, sorted by name, and its body.
 //!
-//! It covers neither the request code, nor the names of fields, nor a time. Whoever overhears a request can repeat it.
+//! It covers neither the request code, nor the names of fields, nor a time. An eavesdropper can repeat a request.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -90,7 +90,7 @@ impl Replica {
             Some(ProposeError::ShuttingDown)
         } else if let Some(reason) = &self.fenced {
             Some(ProposeError::Fenced(Arc::clone(reason)))
-        } else if self.view.role != mainstay_consensus::Role::Leader {
+        } else if self.view.role != mainstay_consensus::ElectionRole::Leader {
             Some(ProposeError::NotLeader { leader: self.view.leader })
         } else if self.writes_need_lease() && !self.holds_lease(&self.view) {
             Some(ProposeError::NotServing)
@@ -108,7 +108,7 @@ impl Replica {
 
     /// Whether this replica holds the leader's lease according to `view`, so that no other leader can serve.
     pub(super) fn holds_lease(&self, view: &View) -> bool {
-        view.serving || planted(Fault::IgnoreLease) && view.role == mainstay_consensus::Role::Leader
+        view.serving || planted(Fault::IgnoreLease) && view.role == mainstay_consensus::ElectionRole::Leader
     }
 
     fn handle_log_event(&mut self, event: LogEvent, now: Instant) {
@@ -121,7 +121,7 @@ impl Replica {
             (LogEvent::Durable { last }, _) | (LogEvent::Written { last }, Flush::Async { .. }) => {
                 self.persisted = last.index;
                 self.process_event(Event::Persisted { last }, now);
-                if planted(Fault::AnswerEarly) && self.view.role == mainstay_consensus::Role::Leader {
+                if planted(Fault::AnswerEarly) && self.view.role == mainstay_consensus::ElectionRole::Leader {
                     self.committed = self.committed.max(last.index);
                 }
             }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::{Event, Message, StepError};
+use mainstay_consensus::{Event, Message, Moment, StepError};
 use mainstay_messaging::{Command, Delivery, GroupName, Outcome, ReceiptHandle, Receive, State, TopicName};
 use mainstay_record::{NodeId, Timestamp};
 use mainstay_storage::LogEvent;
@@ -105,6 +105,21 @@ pub enum OrderError {
     Fenced(String),
     #[error("this broker is shutting down")]
     ShuttingDown,
+    #[error("as_of_clock_ms is in the future: it does not come from this process")]
+    ForeignClock,
+}
+
+/// The end of an order or a lease. It counts from `as_of_clock_ms`, a time that this node's clock has shown to the
+/// operator, so that a delayed call cannot extend it.
+///
+/// # Errors
+/// When the clock has not reached `as_of_clock_ms` yet.
+pub fn order_deadline(as_of_clock_ms: u64, valid: Duration, now: Moment) -> Result<Moment, OrderError> {
+    let as_of = Moment(Duration::from_millis(as_of_clock_ms));
+    if as_of > now {
+        return Err(OrderError::ForeignClock);
+    }
+    Ok(as_of.plus(valid))
 }
 
 /// Commands that go into one batch together, and the channel for their outcomes.

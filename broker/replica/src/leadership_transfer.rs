@@ -52,7 +52,7 @@ impl Replica {
         reply: oneshot::Sender<Result<(), OrderError>>,
         now: Instant,
     ) {
-        let leads = self.view.role == mainstay_consensus::Role::Leader;
+        let leads = self.view.role == mainstay_consensus::ElectionRole::Leader;
         if leads && self.fenced.is_none() && self.stepping_down.is_none() {
             self.stepping_down = Some(SteppingDown { event, reply, until: now + MAX_DELAY });
         } else {

@@ -37,14 +37,19 @@ mod view;
 pub use error::{LoadError, ProposeError, ReceiveError};
 pub use held_pulls::HeldPull;
 pub use host::{Clock, Host, Job, Jobs, JoinStatus, KnownPeer, Metrics, Peers, SnapshotTransfer, Vitals};
-pub use input::{Ended, Input, Inputs, OrderError, Poll, Proposal, Seen, StateQuery, Undelivered};
+pub use input::{
+    Ended, Input, Inputs, OrderError, Poll, Proposal, Seen, StateQuery, Undelivered, order_deadline,
+};
 pub use metadata_sync::{MetadataSync, SyncEvent, SyncStep};
 pub use polls::{PropertyFilter, matches_filter};
 pub use proposals::AckTimeouts;
 pub use replica::Replica;
 pub use requested_membership::{ModeKind, RequestedMembership, RequestedMembershipError};
-pub use settings::{OpenLog, Settings};
-pub use snapshot_transfer::{SnapshotOffer, TransferError, TransferId, TransferStep};
+pub use settings::{DRAIN_TIMEOUT, OpenLog, STEP_DOWN_TIMEOUT, Settings};
+pub use snapshot_transfer::{
+    SnapshotOffer, TransferContent, TransferError, TransferId, TransferReadError, TransferReader,
+    TransferStep,
+};
 pub use startup::{JoiningReplica, ReadHandle, StartError, open};
 pub use stored_message::{StoredMessage, detach_body, read_message};
 pub use view::{GroupView, Leader, Status};

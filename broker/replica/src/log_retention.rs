@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::{Event, MemberView, Role};
+use mainstay_consensus::{ElectionRole, Event, MemberView};
 use mainstay_messaging::{Command, FeatureLevel, Retention, SegmentInfo, Trim, trim_point};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Epoch, LogIndex};
@@ -130,7 +130,7 @@ impl Replica {
         if !is_current || self.retention.verified_in.replace(epoch) == Some(epoch) {
             return Ok(());
         }
-        let may_differ = self.view.role != Role::Leader && self.view.membership.can_lose_commits();
+        let may_differ = self.view.role != ElectionRole::Leader && self.view.membership.can_lose_commits();
         if may_differ && self.state.first_needed().is_some_and(|needed| needed < self.log.first()) {
             warn!(group = %self.identity.group, "the leader retains messages that this log has deleted; resetting it and requesting a snapshot");
             return self.reset_log_and_state(&LogBase::default(), None, now);

@@ -35,8 +35,8 @@ impl Replica {
             self.publish_membership();
             self.log_clock.retain_members(|node| self.view.membership.contains(node));
         }
-        let led = before.role == mainstay_consensus::Role::Leader;
-        let leads = self.view.role == mainstay_consensus::Role::Leader;
+        let led = before.role == mainstay_consensus::ElectionRole::Leader;
+        let leads = self.view.role == mainstay_consensus::ElectionRole::Leader;
         if led && (!leads || before.epoch != self.view.epoch) {
             let not_leader = ProposeError::NotLeader { leader: self.view.leader };
             let unknown = if planted(Fault::TellUnknownAsRefused) {
@@ -99,10 +99,10 @@ impl Replica {
             role: match (&self.fenced, self.view.role) {
                 (Some(_), _) => Role::Fenced,
                 (None, _) if !self.view.membership.contains(self.identity.node) => Role::Learner,
-                (None, mainstay_consensus::Role::Leader) => Role::Leader,
+                (None, mainstay_consensus::ElectionRole::Leader) => Role::Leader,
                 (None, _) if self.was_removed() => Role::Learner,
-                (None, mainstay_consensus::Role::Follower) => Role::Follower,
-                (None, mainstay_consensus::Role::Candidate) => Role::Candidate,
+                (None, mainstay_consensus::ElectionRole::Follower) => Role::Follower,
+                (None, mainstay_consensus::ElectionRole::Candidate) => Role::Candidate,
             },
             epoch: self.view.epoch,
             leader: self.view.leader.map(|node| Leader { node, member: self.peers.member(node) }),

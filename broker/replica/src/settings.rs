@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstay_consensus::{Mode, Timing};
 use mainstay_messaging::Retention;
@@ -9,6 +10,11 @@ use mainstay_record::GroupId;
 use mainstay_storage::{FileSystem, Flush, Log, LogEvent, LogOptions, OpenError, Recovered};
 
 use super::proposals::AckTimeouts;
+
+/// How long a stopping leader waits until another replica leads.
+pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stopping broker waits for the answers to pending requests.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// [`Log::open`], or [`Log::open_manual`] in a simulation.
 pub type OpenLog =

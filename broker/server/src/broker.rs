@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
+use mainstay_replica::{DRAIN_TIMEOUT, STEP_DOWN_TIMEOUT};
 use mainstay_storage::{FileSystem, RealFileSystem};
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
@@ -27,11 +27,6 @@ use crate::peers::replication::{Connector, Identity, ReplicationService};
 use crate::peers::{Cluster, Credentials};
 use crate::rocketmq::ClientApi;
 use crate::rocketmq::classic::ClassicApi;
-
-/// How long a stopping leader waits until another replica leads.
-const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stopping broker waits in each step of [`Broker::stop`].
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Why a broker did not start, or cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -262,7 +257,7 @@ impl Broker {
         }
         let mut views = self.group.watch();
         let transferred = views.wait_for(|view| view.role != host::Role::Leader && view.leader.is_some());
-        match tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, transferred).await {
+        match tokio::time::timeout(STEP_DOWN_TIMEOUT, transferred).await {
             Ok(_) => tracing::info!("leadership transferred"),
             Err(_) => tracing::warn!("leadership transfer timed out"),
         }

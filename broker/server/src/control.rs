@@ -13,6 +13,7 @@ use mainstay_proto::control::{
     StepDownRequest, StepDownResponse,
 };
 use mainstay_record::{Epoch, NodeId};
+use mainstay_replica::order_deadline;
 use mainstay_storage::{LogMetrics, Space};
 use tonic::{Request, Response, Status};
 
@@ -135,13 +136,9 @@ impl ControlService {
         membership::order_response(&self.group, changed.map_err(|error| error.to_string())).await
     }
 
-    /// The moment `duration_ms` after `as_of_clock_ms`, a time that this node's clock has shown to the operator.
     fn deadline(&self, as_of_clock_ms: u64, duration_ms: u64) -> Result<Moment, String> {
-        let as_of = Moment(Duration::from_millis(as_of_clock_ms));
-        if as_of > self.group.clock_now() {
-            return Err("as_of_clock_ms is in the future: it does not come from this process".to_owned());
-        }
-        Ok(as_of.plus(Duration::from_millis(duration_ms)))
+        order_deadline(as_of_clock_ms, Duration::from_millis(duration_ms), self.group.clock_now())
+            .map_err(|error| error.to_string())
     }
 
     /// Waits until this node knows another node as the leader.

@@ -176,7 +176,7 @@ impl Metrics for GroupMetrics {
     }
 
     fn observe_view(&self, view: &View) {
-        let leads = view.role == mainstay_consensus::Role::Leader;
+        let leads = view.role == mainstay_consensus::ElectionRole::Leader;
         self.leader.set(i64::from(leads));
         self.serving.set(i64::from(view.serving));
         self.epoch.set(view.epoch.number);

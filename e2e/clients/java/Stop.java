@@ -8,7 +8,7 @@ import java.util.concurrent.TimeUnit;
  * complete.
  */
 final class Stop {
-    private static final long PATIENCE = 15;
+    private static final long TIMEOUT_SECONDS = 15;
     private final CountDownLatch requested = new CountDownLatch(1);
 
     Stop() {
@@ -16,7 +16,7 @@ final class Stop {
             requested.countDown();
             try {
                 // Blocks until the program halts with its own exit code.
-                TimeUnit.SECONDS.sleep(PATIENCE);
+                TimeUnit.SECONDS.sleep(TIMEOUT_SECONDS);
             } catch (InterruptedException interrupted) {
                 Thread.currentThread().interrupt();
             }

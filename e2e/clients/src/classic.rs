@@ -15,7 +15,7 @@ const fn plain(name: &'static str) -> Scenario {
     Scenario { name, topic: TopicType::Mixed, queues: 4, ..scenarios::PLAIN }
 }
 
-/// With one queue, a later message proves that an earlier one will not come. Nobody has to wait for that.
+/// With one queue, a later message proves that an earlier one will not come. So no test waits for a timeout.
 const fn one_queue(name: &'static str) -> Scenario {
     Scenario { queues: 1, ..plain(name) }
 }

@@ -17,7 +17,7 @@ const MEMBERS: usize = 3;
 const CALL_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What the brokers let clients do.
+/// The access that brokers give to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Policy {
     /// Clients need credentials, and topics must exist.

@@ -298,7 +298,7 @@ impl Run {
     }
 
     /// Lets classic producers finish, and waits until their messages have arrived. Silence would prove little: a pull
-    /// that the killed broker held may wait 30 s for its answer. What is missing at the end, the checker reports.
+    /// that the killed broker held may wait 30 s for its answer. The checker reports missing messages.
     async fn wait_classic_arrivals(&mut self) -> Result<()> {
         std::fs::write(&self.sent_enough, "")?;
         self.wait_where(

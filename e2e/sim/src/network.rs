@@ -51,7 +51,7 @@ impl Network {
 
     pub(crate) fn stop_faults(&mut self) {
         self.heal();
-        self.plan = NetworkPlan::CALM;
+        self.plan = NetworkPlan::HEALTHY;
     }
 
     pub(crate) fn is_cut(&self, from: Endpoint, to: Endpoint) -> bool {

@@ -1,8 +1,5 @@
 //! Requests of clients to brokers, and the replies.
 
-use std::time::Duration;
-
-use mainstay_consensus::Moment;
 use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::{Command, Delivery, GroupName, Outcome, Publish, QueueOffset};
 use mainstay_record::NodeId;
@@ -56,14 +53,4 @@ pub(crate) enum Reply {
     NotServing { leader: Option<NodeId> },
     /// The command may or may not be stored.
     Unknown(&'static str),
-}
-
-/// The moment `duration` after `as_of_clock_ms`, by the clock of the broker. The control service of the server does the
-/// same.
-pub(crate) fn deadline(as_of_clock_ms: u64, duration: Duration, now: Moment) -> Result<Moment, String> {
-    let as_of = Moment(Duration::from_millis(as_of_clock_ms));
-    if as_of > now {
-        return Err("as_of_clock_ms is in the future: it does not come from this process".to_owned());
-    }
-    Ok(as_of.plus(duration))
 }

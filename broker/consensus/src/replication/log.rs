@@ -10,7 +10,7 @@ use crate::{LogIntegrity, Membership};
 /// A summary of the entries before the log's start. They are committed, and only their effect on the state is
 /// kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogBase {
+pub struct PrefixSummary {
     /// The last entry before the start of the log; [`EntryId::ZERO`] if nothing is missing.
     pub last: EntryId,
     /// Each epoch through `last` with its first entry, in log order.

@@ -10,24 +10,29 @@ use mainstay_record::{EntryId, Epoch, LogIndex, NodeId};
 use crate::core::Core;
 use crate::replication::follower::FollowerState;
 use crate::replication::log::LogTable;
-use crate::{Action, AppendHeader, LogBase, LogIntegrity, LogSummary, Moment, StepError};
+use crate::{Action, AppendHeader, LogIntegrity, LogSummary, Moment, PrefixSummary, StepError};
 
 /// A snapshot that is on the disk but not installed.
 #[derive(Debug, Clone)]
 pub(crate) struct PendingSnapshot {
     pub(crate) from: NodeId,
     pub(crate) epoch: Epoch,
-    pub(crate) base: LogBase,
+    pub(crate) base: PrefixSummary,
     pub(crate) round: u64,
 }
 
 impl Core {
     /// Describes a log that starts after the entry at `index`. `None` if that entry is not committed, or is before the
     /// start of this log or of its known memberships.
-    pub fn log_base_at(&self, index: LogIndex) -> Option<LogBase> {
+    pub fn log_base_at(&self, index: LogIndex) -> Option<PrefixSummary> {
         let last = self.log.entry(index).filter(|last| last.index <= self.commit)?;
         let (membership_at, membership) = self.memberships.at(index)?.clone();
-        Some(LogBase { last, epochs: self.log.epochs_through(index).to_vec(), membership, membership_at })
+        Some(PrefixSummary {
+            last,
+            epochs: self.log.epochs_through(index).to_vec(),
+            membership,
+            membership_at,
+        })
     }
 
     /// This member after its log was deleted to receive a snapshot. It still follows its leader, whose snapshot may
@@ -116,7 +121,7 @@ impl Core {
     }
 
     fn install(&mut self, snapshot: PendingSnapshot, out: &mut Vec<Action>) {
-        let LogBase { last, epochs, membership, membership_at } = snapshot.base;
+        let PrefixSummary { last, epochs, membership, membership_at } = snapshot.base;
         if self.membership().can_lose_commits() {
             let shared = self.log.shared_with(&epochs, last.index).max(self.log.base().index);
             if shared < self.log.last().index {

@@ -1,6 +1,6 @@
 //! Steps a core and executes its actions as `Action` demands, or with a planted fault.
 
-use mainstay_consensus::{Action, Append, AppendHeader, Event, Message, Role, StepError, TailFate};
+use mainstay_consensus::{Action, Append, AppendHeader, ElectionRole, Event, Message, StepError, TailFate};
 use mainstay_record::{Batch, BatchBuilder, BatchKind, GroupId, LogIndex, NodeId, Timestamp};
 
 use crate::checks::{Checked, Violation};
@@ -41,7 +41,7 @@ impl World {
         }
         if actions.contains(&Action::RoleChanged) {
             let view = core.view(local);
-            let leads = (view.role == Role::Leader).then_some(view.epoch);
+            let leads = (view.role == ElectionRole::Leader).then_some(view.epoch);
             let begins = leads.filter(|_| node.leads != leads);
             if node.leads != leads {
                 node.heard_losses.clear();
@@ -250,7 +250,7 @@ impl World {
         let local = node.local(self.now);
         self.ticks[at] == Pace::Prompt
             && core.next_wakeup() <= local
-            && core.view(local).role != Role::Follower
+            && core.view(local).role != ElectionRole::Follower
     }
 
     /// Does everything that is prompt, until nothing is left.

@@ -1,6 +1,6 @@
 //! The moves: everything that can happen next in a state.
 
-use mainstay_consensus::{Event, Mode, Role};
+use mainstay_consensus::{ElectionRole, Event, Mode};
 use mainstay_record::BatchKind;
 
 use crate::checks::Checked;
@@ -344,7 +344,10 @@ impl World {
             let node = &self.nodes[at];
             let Some(core) = &node.core else { continue };
             let due = core.next_wakeup() <= node.local(self.now);
-            if due && self.mode(at) != Mode::Raft && core.view(node.local(self.now)).role == Role::Follower {
+            if due
+                && self.mode(at) != Mode::Raft
+                && core.view(node.local(self.now)).role == ElectionRole::Follower
+            {
                 self.step(at, Event::Tick)?;
             }
         }

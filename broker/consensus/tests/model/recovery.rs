@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use mainstay_consensus::{Mode, Problem, Role, View};
+use mainstay_consensus::{ElectionRole, Mode, Problem, View};
 
 use crate::checks::{Checked, Violation};
 use crate::moves::Move;
@@ -88,7 +88,7 @@ impl SensibleOperator {
         if views.iter().all(|(_, view)| view.membership.mode() == Mode::Raft) {
             return Ok(());
         }
-        if views.iter().any(|(_, view)| view.role == Role::Leader && view.quorum_reachable) {
+        if views.iter().any(|(_, view)| view.role == ElectionRole::Leader && view.quorum_reachable) {
             self.leaderless_since = None;
             return Ok(());
         }

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use mainstay_consensus::{Message, Role};
+use mainstay_consensus::{ElectionRole, Message};
 use mainstay_record::{Batch, BatchKind, EntryId, Epoch};
 
 use crate::moves::Move;
@@ -118,9 +118,9 @@ fn group(world: &World, before: Option<&World>) -> String {
             Some(core) => {
                 let view = core.view(node.local(world.now));
                 let role = match view.role {
-                    Role::Follower => "follower ",
-                    Role::Candidate => "candidate",
-                    Role::Leader => "LEADER   ",
+                    ElectionRole::Follower => "follower ",
+                    ElectionRole::Candidate => "candidate",
+                    ElectionRole::Leader => "LEADER   ",
                 };
                 let serving = if view.serving { " SERVES" } else { "" };
                 let _ = write!(

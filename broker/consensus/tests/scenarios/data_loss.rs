@@ -2,7 +2,8 @@
 //! when all members vote.
 
 use mainstay_consensus::{
-    Action, AppendResponse, Event, LogIntegrity, Message, Mode, Order, Problem, Role, StepError, TailFate,
+    Action, AppendResponse, ElectionRole, Event, LogIntegrity, Message, Mode, Order, Problem, StepError,
+    TailFate,
 };
 use mainstay_record::{Epoch, LogIndex};
 
@@ -135,7 +136,7 @@ fn a_single_member_continues_with_what_is_left() {
     rig.propose(1).unwrap();
     rig.lose_power(1, 2);
     rig.pass(millis(5));
-    assert_eq!((rig.view(1).role, rig.view(1).serving), (Role::Leader, true));
+    assert_eq!((rig.view(1).role, rig.view(1).serving), (ElectionRole::Leader, true));
     assert_eq!(rig.replicas[&1].integrity, LogIntegrity { losses: 1, caught_up: true });
 }
 

@@ -1,6 +1,6 @@
 //! A Raft group elects its leader by itself in bounded time, and a leader that reaches nobody steps down.
 
-use mainstay_consensus::{Action, Event, Membership, Message, Mode, Problem, Role, VoteRequest};
+use mainstay_consensus::{Action, ElectionRole, Event, Membership, Message, Mode, Problem, VoteRequest};
 use mainstay_record::{BatchKind, EntryId, Epoch, LogIndex};
 
 use crate::rig::{Rig, millis, node, start};
@@ -11,7 +11,11 @@ fn a_single_member_leads_at_once_in_every_mode() {
         let mut rig = Rig::new(mode, 1);
         rig.pass(millis(5));
         let view = rig.view(1);
-        assert_eq!((view.role, view.serving, view.quorum_reachable), (Role::Leader, true, true), "{mode:?}");
+        assert_eq!(
+            (view.role, view.serving, view.quorum_reachable),
+            (ElectionRole::Leader, true, true),
+            "{mode:?}"
+        );
         assert_eq!(view.commit, LogIndex(2), "its epoch and its membership are in the log");
         let kinds: Vec<_> = rig.replicas[&1].log.iter().map(|batch| batch.header().kind).collect();
         assert_eq!(kinds, [BatchKind::Epoch, BatchKind::Membership]);
@@ -43,7 +47,7 @@ fn a_leader_that_reaches_nobody_stops_serving_and_steps_down() {
     rig.pass(lease + millis(5));
     assert!(!rig.view(leader).serving);
     rig.pass(millis(200));
-    assert_ne!(rig.view(leader).role, Role::Leader, "it hears nobody for more than a lease");
+    assert_ne!(rig.view(leader).role, ElectionRole::Leader, "it hears nobody for more than a lease");
 }
 
 #[test]
@@ -80,7 +84,7 @@ fn a_node_that_is_not_a_member_neither_votes_nor_campaigns() {
     rig.replicas.get_mut(&3).unwrap().core = non_member;
     rig.down.extend([1, 2]);
     rig.pass(millis(5000));
-    assert_eq!(rig.view(3).role, Role::Follower);
+    assert_eq!(rig.view(3).role, ElectionRole::Follower);
     assert_eq!(rig.view(3).problem, Some(Problem::NotMember));
     let request = VoteRequest {
         membership: 1,

@@ -1,7 +1,7 @@
 //! A group that has lost its write quorum for good: the operator forces a membership of the survivors, and members left
 //! out stay out.
 
-use mainstay_consensus::{Event, Membership, Message, Mode, Role, StepError};
+use mainstay_consensus::{ElectionRole, Event, Membership, Message, Mode, StepError};
 
 use crate::membership::{group, steps, voters_of};
 use crate::rig::{Rig, millis, node};
@@ -43,7 +43,7 @@ fn a_group_of_two_continues_after_a_lost_disk_and_the_lost_member_cannot_interfe
         rig.pass(millis(3000));
         assert!(rig.view(survivor).serving, "the lost member does not disturb it");
         assert!(!rig.view(lost).serving);
-        if rig.view(lost).role == Role::Leader {
+        if rig.view(lost).role == ElectionRole::Leader {
             rig.propose(lost).unwrap();
             assert!(rig.view(lost).commit < rig.view(lost).last.index);
         }
@@ -89,7 +89,7 @@ fn a_new_member_without_data_cannot_lead_although_one_vote_is_enough() {
     let expires = rig.now.plus(millis(3000));
     let _ = rig.order(3, mainstay_consensus::Order::Campaign { epoch: 90, expires });
     rig.pass(millis(4000));
-    assert_ne!(rig.view(3).role, Role::Leader);
+    assert_ne!(rig.view(3).role, ElectionRole::Leader);
     rig.down.remove(&survivor);
     let expires = rig.now.plus(millis(3000));
     rig.order(survivor, mainstay_consensus::Order::Campaign { epoch: 100, expires }).unwrap();

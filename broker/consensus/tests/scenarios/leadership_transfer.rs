@@ -1,6 +1,8 @@
 //! Planned leadership transfers are fast when the successor is healthy, and harmless when it is not.
 
-use mainstay_consensus::{AppendResponse, Event, LogIntegrity, Message, Mode, Role, StepError, VoteRequest};
+use mainstay_consensus::{
+    AppendResponse, ElectionRole, Event, LogIntegrity, Message, Mode, StepError, VoteRequest,
+};
 use mainstay_record::{Epoch, LogIndex};
 
 use crate::rig::{Rig, millis, node};
@@ -18,7 +20,7 @@ fn leadership_moves_at_once_and_without_an_order() {
         assert_eq!(rig.leader(), Some(to), "{mode:?}: no waiting for leases");
         let (old, new) = (rig.view(leader), rig.view(to));
         assert!(new.serving && !old.serving);
-        assert_eq!(old.role, Role::Follower);
+        assert_eq!(old.role, ElectionRole::Follower);
         assert!(new.commit > last.index && rig.replicas[&to].log.iter().any(|batch| batch.id() == last));
     }
 }
@@ -102,7 +104,7 @@ fn a_leader_is_not_bound_by_its_lease_to_the_previous_one() {
     };
     let from = node(first);
     rig.step(second, Event::Message { from, message: Message::AppendResponse(response) }).unwrap();
-    assert_eq!(rig.view(second).role, Role::Follower);
+    assert_eq!(rig.view(second).role, ElectionRole::Follower);
     let last = rig.view(second).last;
     let vote =
         VoteRequest { epoch: next, pre_vote: false, membership: 1, last, released: Some(led), forced: false };

@@ -1,6 +1,6 @@
 //! Membership changes through the log: members join, leave and are replaced, and the write quorum changes.
 
-use mainstay_consensus::{Action, ChangeView, Event, MemberKind, Membership, Mode, Role, StepError};
+use mainstay_consensus::{Action, ChangeView, ElectionRole, Event, MemberKind, Membership, Mode, StepError};
 use mainstay_record::BatchKind;
 
 use crate::rig::{Rig, millis, node};
@@ -82,7 +82,7 @@ fn a_member_is_replaced_in_one_change_and_stops() {
         rig.down.insert(leader);
         rig.replicas.get_mut(&old).unwrap().actions.clear();
         rig.pass(millis(5000));
-        assert_eq!(rig.view(old).role, Role::Follower);
+        assert_eq!(rig.view(old).role, ElectionRole::Follower);
         let asks = |action: &&Action| matches!(action, Action::Send { .. });
         assert_eq!(rig.replicas[&old].actions.iter().filter(asks).count(), 0);
         if mode == Mode::Raft {
@@ -106,7 +106,7 @@ fn a_leader_that_removes_itself_transfers_its_leadership() {
         rig.pass(millis(300));
         assert_eq!(voters_of(&rig, next), Some((rest.clone(), 3)));
         assert!(rig.view(next).serving);
-        assert_eq!(rig.view(leader).role, Role::Follower);
+        assert_eq!(rig.view(leader).role, ElectionRole::Follower);
     }
 }
 
@@ -349,7 +349,7 @@ fn a_member_removed_by_an_uncommitted_change_may_have_to_lead_once_more() {
     rig.restart(old);
     rig.pass_until(millis(8000), |rig| rig.leader().is_some_and(|raw| raw != old && rig.view(raw).serving));
     rig.pass(millis(500));
-    assert_eq!((voters_of(&rig, 2), rig.view(old).role), (Some((vec![2, 3], 3)), Role::Follower));
+    assert_eq!((voters_of(&rig, 2), rig.view(old).role), (Some((vec![2, 3], 3)), ElectionRole::Follower));
 }
 
 /// The only member left restarts. It gave a lease to the leader that removed itself, which may still serve.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_consensus::{Action, Event, Mode, Order, Problem, Role, StepError, TailFate};
+use mainstay_consensus::{Action, ElectionRole, Event, Mode, Order, Problem, StepError, TailFate};
 use mainstay_record::{Epoch, LogIndex};
 
 use crate::rig::{Rig, millis, node};
@@ -31,7 +31,7 @@ fn stale_expired_and_misplaced_orders_are_refused() {
 fn nobody_campaigns_without_an_order_in_sync_mode() {
     let mut rig = Rig::new(SYNC, 3);
     rig.pass(millis(10_000));
-    assert!(rig.replicas.keys().all(|raw| rig.view(*raw).role == Role::Follower));
+    assert!(rig.replicas.keys().all(|raw| rig.view(*raw).role == ElectionRole::Follower));
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn a_campaign_against_a_leader_in_charge_expires_and_disturbs_nobody() {
     assert_eq!(rig.view(2).last, rig.view(leader).last, "it still follows the leader meanwhile");
     rig.pass(millis(2000));
     let (leading, ordered) = (rig.view(leader), rig.view(2));
-    assert_eq!((leading.role, leading.epoch, leading.serving), (Role::Leader, epoch, true));
+    assert_eq!((leading.role, leading.epoch, leading.serving), (ElectionRole::Leader, epoch, true));
     assert_eq!(ordered.problem, Some(Problem::Expired { epoch: Epoch::new(7, node(2)) }));
-    assert_eq!((ordered.role, ordered.voted_epoch), (Role::Follower, epoch));
+    assert_eq!((ordered.role, ordered.voted_epoch), (ElectionRole::Follower, epoch));
     rig.pass(millis(6000));
     assert_eq!(
         rig.view(2).problem,
@@ -83,7 +83,7 @@ fn a_failed_campaign_is_forgotten_when_a_newer_epoch_has_a_leader() {
     rig.order(other, Order::Campaign { epoch: 8, expires }).unwrap();
     rig.pass_until(millis(3000), |rig| rig.leader() == Some(other) && rig.view(other).serving);
     rig.pass(millis(300));
-    assert_eq!((rig.view(2).role, rig.view(2).problem), (Role::Follower, None));
+    assert_eq!((rig.view(2).role, rig.view(2).problem), (ElectionRole::Follower, None));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_leader_that_hears_nobody_does_not_block_an_election() {
     // The followers still hear the leader, but it does not hear them.
     rig.deaf.insert(leader);
     rig.pass(millis(1500));
-    assert_eq!(rig.view(leader).role, Role::Leader, "it can continue when it hears the others again");
+    assert_eq!(rig.view(leader).role, ElectionRole::Leader, "it can continue when it hears the others again");
     let expires = rig.now.plus(millis(3000));
     rig.order(2, Order::Campaign { epoch: 4, expires }).unwrap();
     let took = rig.pass_until(millis(3000), |rig| rig.view(2).serving);

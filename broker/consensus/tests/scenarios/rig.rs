@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use mainstay_consensus::{
-    Action, Append, AppendHeader, Config, Core, Event, HardState, LogBase, LogIntegrity, LogSummary,
-    Membership, Message, Mode, Moment, Role, StepError, Timing, View,
+    Action, Append, AppendHeader, Config, Core, ElectionRole, Event, HardState, LogIntegrity, LogSummary,
+    Membership, Message, Mode, Moment, PrefixSummary, StepError, Timing, View,
 };
 use mainstay_record::{
     Batch, BatchBuilder, BatchKind, EntryId, Epoch, GroupId, LogIndex, LogPosition, NodeId, Timestamp,
@@ -25,7 +25,7 @@ pub(crate) struct Replica {
     pub(crate) integrity: LogIntegrity,
     pub(crate) forced_membership: Option<Membership>,
     /// A summary of the entries before the log's start, and the log itself.
-    pub(crate) base: LogBase,
+    pub(crate) base: PrefixSummary,
     pub(crate) log: Vec<Batch>,
     pub(crate) actions: Vec<Action>,
 }
@@ -104,7 +104,7 @@ impl Rig {
     }
 
     pub(crate) fn leader(&self) -> Option<u64> {
-        let leads = |raw: &&u64| !self.down.contains(raw) && self.view(**raw).role == Role::Leader;
+        let leads = |raw: &&u64| !self.down.contains(raw) && self.view(**raw).role == ElectionRole::Leader;
         self.replicas.keys().filter(leads).max_by_key(|raw| self.view(**raw).epoch).copied()
     }
 
@@ -278,7 +278,7 @@ impl Rig {
 
 pub(crate) fn start(raw: u64, log: &[Batch], membership: &Membership, now: Moment) -> Core {
     let (last, epochs, membership_at) = (EntryId::ZERO, Vec::new(), LogIndex::ZERO);
-    let whole = LogBase { last, epochs, membership: membership.clone(), membership_at };
+    let whole = PrefixSummary { last, epochs, membership: membership.clone(), membership_at };
     Core::new(config(raw), HardState::default(), summary(&whole, log, membership), now)
 }
 
@@ -296,7 +296,7 @@ fn restart(raw: u64, replica: &Replica, membership: &Membership, now: Moment) ->
     Core::new(config(raw), replica.hard, summary, now)
 }
 
-fn summary(base: &LogBase, log: &[Batch], membership: &Membership) -> LogSummary {
+fn summary(base: &PrefixSummary, log: &[Batch], membership: &Membership) -> LogSummary {
     let mut epochs: Vec<(Epoch, LogIndex)> = base.epochs.clone();
     for id in log.iter().map(Batch::id) {
         if epochs.last().is_none_or(|(epoch, _)| *epoch != id.epoch) {

@@ -1,7 +1,7 @@
 //! Logs that do not start at the first entry: members that lack dropped entries get a snapshot, and entries that only
 //! they have are kept.
 
-use mainstay_consensus::{Action, Event, LogBase, Mode, Order, Role, StepError, TailFate};
+use mainstay_consensus::{Action, ElectionRole, Event, Mode, Order, PrefixSummary, StepError, TailFate};
 use mainstay_record::{EntryId, Epoch, LogIndex};
 
 use crate::rig::{Rig, millis, node};
@@ -163,10 +163,10 @@ fn a_leader_with_a_longer_log_streams_from_where_the_followers_log_begins() {
 }
 
 /// The base of an invented log that a leader of `epoch` would send.
-fn base_of(rig: &Rig, raw: u64, index: u64, epoch: Epoch) -> LogBase {
+fn base_of(rig: &Rig, raw: u64, index: u64, epoch: Epoch) -> PrefixSummary {
     let membership = rig.view(raw).membership;
     let last = EntryId { epoch, index: LogIndex(index) };
-    LogBase { last, epochs: vec![(epoch, LogIndex(1))], membership, membership_at: LogIndex(1) }
+    PrefixSummary { last, epochs: vec![(epoch, LogIndex(1))], membership, membership_at: LogIndex(1) }
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn stale_foreign_and_conflicting_snapshots_change_nothing() {
     let (follower, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let before = rig.replicas[&follower].log.clone();
     let own = rig.view(leader).epoch;
-    let arrived = |rig: &mut Rig, from: u64, epoch: Epoch, base: LogBase| {
+    let arrived = |rig: &mut Rig, from: u64, epoch: Epoch, base: PrefixSummary| {
         rig.step(follower, Event::SnapshotArrived { from: node(from), epoch, base, round: 1 })
     };
     let stale = Epoch::new(0, node(other));
@@ -301,7 +301,7 @@ fn entries_that_only_an_old_async_leader_has_are_quarantined_before_a_snapshot_r
         rig.mute.clear();
         rig.down.clear();
         rig.pass(millis(500));
-        assert_eq!(rig.view(old).role, Role::Follower);
+        assert_eq!(rig.view(old).role, ElectionRole::Follower);
         assert_eq!(rig.replicas[&old].log, rig.replicas[&new].log);
         let actions = &rig.replicas[&old].actions;
         let keep = shared.max(LogIndex(own_base));

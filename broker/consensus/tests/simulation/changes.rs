@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mainstay_consensus::{Event, Membership, Mode, Role, StepError};
+use mainstay_consensus::{ElectionRole, Event, Membership, Mode, StepError};
 use mainstay_record::NodeId;
 
 use crate::plan::{MILLI, SECOND, any_mode};
@@ -36,7 +36,9 @@ impl World {
         }
         let leads = |world: &Self, at: usize| {
             let node = &world.nodes[at];
-            node.core.as_ref().is_some_and(|core| core.view(node.local(world.now)).role == Role::Leader)
+            node.core
+                .as_ref()
+                .is_some_and(|core| core.view(node.local(world.now)).role == ElectionRole::Leader)
         };
         let leaders: Vec<_> =
             (0..self.nodes.len()).filter(|at| leads(self, *at) && self.may_request_change(*at)).collect();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_consensus::{Action, AppendResponse, Membership, Message, Role, TailFate, VoteResponse};
+use mainstay_consensus::{Action, AppendResponse, ElectionRole, Membership, Message, TailFate, VoteResponse};
 use mainstay_record::{Batch, BatchKind, EntryId, Epoch, LogIndex, NodeId};
 
 use crate::node::Node;
@@ -287,7 +287,7 @@ impl Checks {
                 continue;
             }
             let view = core.view(node.local(now));
-            if view.role == Role::Leader && view.epoch < epoch {
+            if view.role == ElectionRole::Leader && view.epoch < epoch {
                 violated!("no-stale-serving", "{} serves in {}, {epoch} commits", node.id, view.epoch);
             }
         }

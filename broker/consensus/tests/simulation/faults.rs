@@ -1,6 +1,6 @@
 //! The faults: crashes, links cut in one or both directions, lost connections and unneeded leadership transfers.
 
-use mainstay_consensus::{Event, Mode, Role};
+use mainstay_consensus::{ElectionRole, Event, Mode};
 
 use crate::plan::{Bug, MILLI, SECOND};
 use crate::world::{SimEvent, World};
@@ -60,7 +60,7 @@ impl World {
     fn victim(&mut self) -> usize {
         let now = self.now;
         let leads = |node: &crate::node::Node| {
-            node.core.as_ref().is_some_and(|core| core.view(node.local(now)).role == Role::Leader)
+            node.core.as_ref().is_some_and(|core| core.view(node.local(now)).role == ElectionRole::Leader)
         };
         let leaders: Vec<_> = (0..self.nodes.len()).filter(|at| leads(&self.nodes[*at])).collect();
         if leaders.is_empty() || self.rng.chance(300) { self.any() } else { self.rng.pick(&leaders) }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use mainstay_consensus::{Config, Core, HardState, LogBase, LogIntegrity, LogSummary, Membership, Moment};
+use mainstay_consensus::{
+    Config, Core, HardState, LogIntegrity, LogSummary, Membership, Moment, PrefixSummary,
+};
 use mainstay_record::{Batch, BatchKind, EntryId, Epoch, LogIndex, LogPosition, NodeId};
 
 use crate::plan::Plan;
@@ -23,7 +25,7 @@ pub(crate) struct Node {
     /// Clock rate in parts per thousand of true time.
     rate: u64,
     /// Durable: what the log knows about entries before its start, and the state at that point.
-    pub(crate) base: LogBase,
+    pub(crate) base: PrefixSummary,
     pub(crate) snapshot: Vec<EntryId>,
     /// Durable: the log after `base`.
     pub(crate) disk: Vec<Batch>,
@@ -51,7 +53,7 @@ pub(crate) struct Node {
     /// The losses that other members reported to this leader in this epoch.
     pub(crate) heard_losses: BTreeMap<NodeId, u64>,
     /// Snapshots that have arrived but are not installed.
-    pub(crate) staged: Vec<(LogBase, Vec<EntryId>)>,
+    pub(crate) staged: Vec<(PrefixSummary, Vec<EntryId>)>,
 }
 
 impl Node {
@@ -205,17 +207,17 @@ impl Node {
 }
 
 /// The position of an entry in a log that starts after `base`.
-fn place(index: LogIndex, base: &LogBase) -> Option<usize> {
+fn place(index: LogIndex, base: &PrefixSummary) -> Option<usize> {
     Some(index.0.checked_sub(base.last.index.0 + 1)? as usize)
 }
 
-fn whole(membership: &Membership) -> LogBase {
+fn whole(membership: &Membership) -> PrefixSummary {
     let (last, epochs, membership_at) = (EntryId::ZERO, Vec::new(), LogIndex::ZERO);
-    LogBase { last, epochs, membership: membership.clone(), membership_at }
+    PrefixSummary { last, epochs, membership: membership.clone(), membership_at }
 }
 
-fn summarise(base: &LogBase, disk: &[Batch]) -> LogSummary {
-    let LogBase { last, epochs, membership, membership_at } = base.clone();
+fn summarise(base: &PrefixSummary, disk: &[Batch]) -> LogSummary {
+    let PrefixSummary { last, epochs, membership, membership_at } = base.clone();
     let integrity = LogIntegrity::default();
     let in_log = membership_at > LogIndex::ZERO;
     let memberships = in_log.then(|| (membership_at, membership.clone())).into_iter().collect();

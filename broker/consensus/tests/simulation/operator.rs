@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mainstay_consensus::{Mode, Problem, Role, View};
+use mainstay_consensus::{ElectionRole, Mode, Problem, View};
 use mainstay_record::Epoch;
 
 use crate::changes::MembershipRecord;
@@ -67,7 +67,7 @@ impl World {
     /// Grants the lease to the newest leader, one leader at a time.
     fn grant_operator_lease(&mut self) {
         let views = self.views();
-        let leaders = views.iter().filter(|(_, view)| view.role == Role::Leader);
+        let leaders = views.iter().filter(|(_, view)| view.role == ElectionRole::Leader);
         let Some((at, view)) = leaders.max_by_key(|(_, view)| view.epoch) else { return };
         let free =
             self.operator.leaseholder.is_none_or(|(epoch, until)| epoch == view.epoch || self.now > until);
@@ -90,7 +90,7 @@ impl World {
 
     fn ensure_leader(&mut self, forced: bool) {
         let views = self.views();
-        let led = views.iter().any(|(_, view)| view.role == Role::Leader && view.quorum_reachable);
+        let led = views.iter().any(|(_, view)| view.role == ElectionRole::Leader && view.quorum_reachable);
         if led && (self.calm || !self.rng.chance(self.plan.restlessness)) {
             self.operator.leaderless_since = None;
             return;

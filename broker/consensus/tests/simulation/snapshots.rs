@@ -1,6 +1,6 @@
 //! Logs are compacted at random, and members that lack dropped entries get snapshots.
 
-use mainstay_consensus::{Event, LogBase, Mode};
+use mainstay_consensus::{Event, Mode, PrefixSummary};
 use mainstay_record::{EntryId, Epoch, LogIndex, NodeId};
 
 use crate::plan::MILLI;
@@ -12,7 +12,7 @@ pub(crate) struct SnapshotTransfer {
     from: usize,
     to: usize,
     epoch: Epoch,
-    base: LogBase,
+    base: PrefixSummary,
     /// The entries that were applied to the state.
     state: Vec<EntryId>,
     round: u64,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use mainstay_consensus::{
-    Action, AppendHeader, Event, Membership, Message, Mode, Moment, Order, Role, TailFate,
+    Action, AppendHeader, ElectionRole, Event, Membership, Message, Mode, Moment, Order, TailFate,
 };
 use mainstay_record::{Batch, BatchBuilder, BatchKind, EntryId, Epoch, GroupId, LogIndex, NodeId, Timestamp};
 
@@ -264,7 +264,7 @@ impl World {
         }
         if actions.contains(&Action::RoleChanged) {
             let view = core.view(now);
-            let leads = (view.role == Role::Leader).then_some(view.epoch);
+            let leads = (view.role == ElectionRole::Leader).then_some(view.epoch);
             if leads.is_some() && node.leads != leads {
                 self.checks.became_leader(node, view.epoch);
             }
@@ -354,7 +354,7 @@ impl World {
         let mut lasts = self.commits_last(at);
         let now = self.nodes[at].local(self.now);
         let Some(view) = self.nodes[at].core.as_ref().map(|core| core.view(now)) else { return };
-        if view.role == Role::Leader {
+        if view.role == ElectionRole::Leader {
             let node = &self.nodes[at];
             let id = node.entry(through);
             self.checks.leader_commits(&self.nodes, node, view.epoch, id, &self.plan.membership);
@@ -363,7 +363,7 @@ impl World {
             }
         }
         // A follower may have learned of a newer mode before it learns of the commit.
-        lasts &= view.role == Role::Leader;
+        lasts &= view.role == ElectionRole::Leader;
         while (self.nodes[at].applied.len() as u64) < through.0 {
             let index = LogIndex(self.nodes[at].applied.len() as u64 + 1);
             let id = self.nodes[at].entry(index);

@@ -19,7 +19,7 @@ pub fn delay_of_level(level: u32) -> u64 {
     1000 * DELAY_LEVELS[(level as usize).clamp(1, DELAY_LEVELS.len()) - 1]
 }
 
-/// What a consumer asks for when it sends a message back.
+/// The request of a consumer that sends a message back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retry {
     /// 0 lets the delay grow with each retry. A negative level asks for the dead-letter queue.

@@ -33,7 +33,7 @@ pub struct LogClock {
     silence: Option<OwnClock>,
 }
 
-/// What the other members said about the local clock before they fell silent. Their readings age by the monotonic
+/// The opinion of the other members about the local clock before they fell silent. Their readings age by the monotonic
 /// clock, so they would contradict a correct wall clock after a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OwnClock {

@@ -7,6 +7,7 @@
 //! durable and installed.
 
 pub(super) mod marker;
+mod reader;
 mod receive;
 mod send;
 
@@ -16,6 +17,7 @@ use mainstay_storage::{LogBase, Snapshot};
 use tokio::sync::oneshot;
 
 pub(super) use marker::{TransferMarker, UnfinishedTransfer};
+pub use reader::{TransferContent, TransferReadError, TransferReader};
 pub(super) use receive::IncomingTransfer;
 pub(super) use send::{OutgoingTransfers, TransferEnded};
 

@@ -311,10 +311,15 @@ fn epochs(base: &LogBase) -> Vec<(Epoch, LogIndex)> {
 }
 
 /// `known` is the membership to use if the log has none yet.
-fn consensus_base(base: &LogBase, known: &Membership) -> Option<mainstay_consensus::LogBase> {
+fn consensus_base(base: &LogBase, known: &Membership) -> Option<mainstay_consensus::PrefixSummary> {
     let (membership_at, membership) = match &base.membership {
         Some(batch) => (batch.index(), Membership::decode(&batch.record(0)?).ok()?),
         None => (LogIndex::ZERO, known.clone()),
     };
-    Some(mainstay_consensus::LogBase { last: base.last, epochs: epochs(base), membership, membership_at })
+    Some(mainstay_consensus::PrefixSummary {
+        last: base.last,
+        epochs: epochs(base),
+        membership,
+        membership_at,
+    })
 }

@@ -4,7 +4,7 @@
 //! as a new copy in the group's retry topic. If the consumer is orderly, or cannot send the message back, it counts the
 //! attempt by itself and tries the same copy again.
 //!
-//! What remains: a retry follows a failure after its delay, and every failure is followed by a retry. Only the last
+//! The checks: a retry follows a failure after its delay, and every failure is followed by a retry. Only the last
 //! attempt makes a dead letter. An orderly group settles the messages of a queue one after the other.
 
 use std::collections::BTreeMap;

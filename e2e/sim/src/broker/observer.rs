@@ -1,6 +1,6 @@
 //! Tells the oracle what a replica has done since the last step.
 
-use mainstay_consensus::{Membership, Role, View};
+use mainstay_consensus::{ElectionRole, Membership, View};
 use mainstay_record::{EntryId, Epoch, LogIndex, NodeId};
 use mainstay_replica::{ReadHandle, Replica};
 use mainstay_storage::{Extent, Log};
@@ -125,7 +125,7 @@ impl Observer {
         let first = self.commit.max(self.log.base.index).0 + 1;
         let entries = (first..=view.commit.0).filter_map(|at| self.log.entry(LogIndex(at)));
         let entries: Vec<EntryId> = entries.collect();
-        if view.role == Role::Leader
+        if view.role == ElectionRole::Leader
             && let Some(last) = entries.last()
         {
             // A commit may complete a membership change, so the membership from before this step counts.
@@ -163,7 +163,7 @@ impl Observer {
     }
 
     fn observe_role(&mut self, view: &View, context: &mut Context<'_>) {
-        let leads = (view.role == Role::Leader).then_some(view.epoch);
+        let leads = (view.role == ElectionRole::Leader).then_some(view.epoch);
         if let Some(epoch) = leads.filter(|_| leads != self.led) {
             context.oracle.became_leader(context.node, context.incarnation, epoch, view.last.index);
             self.changed_at = LogIndex::ZERO;

@@ -9,14 +9,14 @@ use mainstay_operator::group::host::{Answer, BrokerRequest, CallError};
 use mainstay_record::{Epoch, NodeId};
 use mainstay_replica::{
     GroupView, Input as ReplicaInput, ModeKind, OrderError, RequestedMembership, RequestedMembershipError,
-    Status,
+    Status, order_deadline,
 };
 use mainstay_storage::QuarantineFile;
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
 use super::{Broker, Context, Effect};
 use crate::time::Time;
-use crate::wire::{RequestId, deadline};
+use crate::wire::RequestId;
 
 /// The consequence of an accepted order, for the oracle.
 #[derive(Debug, Clone, Copy)]
@@ -51,14 +51,16 @@ impl Broker {
             }
             BrokerRequest::StepDown { to, .. } => Ok(Event::StepDown { to: Some(to) }),
             BrokerRequest::Elect { kind, epoch, as_of_clock_ms, valid } => {
-                let expires = deadline(as_of_clock_ms, valid, context.now);
+                let expires =
+                    order_deadline(as_of_clock_ms, valid, context.now).map_err(|why| why.to_string());
                 expires.map(|expires| match kind {
                     OrderKind::Campaign => Event::Order(Order::Campaign { epoch, expires }),
                     OrderKind::Promote => Event::Order(Order::Promote { epoch, expires }),
                 })
             }
             BrokerRequest::GrantLease { epoch, as_of_clock_ms, duration } => {
-                let until = deadline(as_of_clock_ms, duration, context.now);
+                let until =
+                    order_deadline(as_of_clock_ms, duration, context.now).map_err(|why| why.to_string());
                 until.map(|until| Event::OperatorLease { epoch, until })
             }
             BrokerRequest::SetAddresses(_) => {

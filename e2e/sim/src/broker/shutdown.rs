@@ -1,16 +1,11 @@
 //! A graceful shutdown like that of a real broker: leadership transfer, drain, close.
 
-use std::time::Duration;
-
 use mainstay_consensus::{Event, Moment};
 use mainstay_record::Role;
-use mainstay_replica::Input as ReplicaInput;
+use mainstay_replica::{DRAIN_TIMEOUT, Input as ReplicaInput, STEP_DOWN_TIMEOUT};
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
 use super::{Broker, Context, Effect};
-
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
 pub(super) enum Shutdown {
@@ -41,7 +36,7 @@ impl Broker {
         let leads = self.reader.view.borrow().role == Role::Leader;
         if leads && self.view(context.now).is_some_and(|view| view.membership.members() != [self.id()]) {
             drop(self.order(Event::StepDown { to: None }));
-            self.shutdown = Shutdown::TransferringLeadership { until: context.now.plus(TRANSFER_TIMEOUT) };
+            self.shutdown = Shutdown::TransferringLeadership { until: context.now.plus(STEP_DOWN_TIMEOUT) };
         } else {
             self.drain(context);
         }

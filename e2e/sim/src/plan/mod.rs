@@ -151,7 +151,8 @@ impl NetworkPlan {
         self.loss == 0 && self.duplication == 0
     }
 
-    pub(crate) const CALM: Self = Self { delay: MILLI, loss: 0, duplication: 0, stragglers: 0, straggle: 0 };
+    pub(crate) const HEALTHY: Self =
+        Self { delay: MILLI, loss: 0, duplication: 0, stragglers: 0, straggle: 0 };
 }
 
 impl Plan {
@@ -184,7 +185,7 @@ impl Plan {
             invisible_ms: 1000,
             operators: 1,
             failover_delay: Duration::from_millis(rng.pick(&[0, 500])),
-            network: NetworkPlan::CALM,
+            network: NetworkPlan::HEALTHY,
             sync_time: TRIAL_FDATASYNC,
             report_lag: MILLI,
             faults: Vec::new(),

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use mainstay_consensus::Role;
+use mainstay_consensus::ElectionRole;
 use mainstay_storage::{FileSystem, Operation};
 
 use super::{SimEvent, World, endpoint};
@@ -155,7 +155,7 @@ impl World {
     fn victim(&mut self) -> usize {
         let leads = |node: &usize| {
             let view = self.machines[*node].broker.as_ref().and_then(|broker| self.view(broker));
-            view.is_some_and(|view| view.role == Role::Leader)
+            view.is_some_and(|view| view.role == ElectionRole::Leader)
         };
         let leaders: Vec<usize> = (0..self.machines.len()).filter(leads).collect();
         if leaders.is_empty() || self.rng.chance(350) {

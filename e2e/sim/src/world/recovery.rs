@@ -3,7 +3,7 @@
 //! After the last fault, the group must recover within time limits: it accepts messages again, keeps its leader,
 //! delivers everything to the consumers, and all replicas become equal.
 
-use mainstay_consensus::{Role, View};
+use mainstay_consensus::{ElectionRole, View};
 use mainstay_record::{Epoch, GroupId};
 
 use super::{SimEvent, World};
@@ -312,7 +312,7 @@ impl World {
     }
 
     pub(super) fn leader(&self) -> Option<(usize, &Broker)> {
-        let leads = |broker: &Broker| self.view(broker).is_some_and(|view| view.role == Role::Leader);
+        let leads = |broker: &Broker| self.view(broker).is_some_and(|view| view.role == ElectionRole::Leader);
         self.brokers().find(|(_, broker)| leads(broker) && broker.serves(broker.clock.at(self.now)))
     }
 

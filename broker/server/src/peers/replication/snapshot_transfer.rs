@@ -7,8 +7,9 @@ use bytes::Bytes;
 use mainstay_proto::replication as proto;
 use mainstay_proto::replication::refill_request::Part;
 use mainstay_proto::replication::replication_client::ReplicationClient;
-use mainstay_record::{LogIndex, NodeId};
-use mainstay_storage::{Log, ReadError, Snapshot, SnapshotError, SnapshotReceiver, SnapshotStore};
+use mainstay_record::NodeId;
+use mainstay_replica::{TransferContent, TransferReadError, TransferReader};
+use mainstay_storage::{Log, Snapshot, SnapshotError, SnapshotReceiver, SnapshotStore};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -27,10 +28,8 @@ const PARTS_AHEAD: usize = 2;
 pub(crate) enum SendError {
     #[error("no address of {0} is known")]
     Unknown(NodeId),
-    #[error("the log cannot be read: {0}")]
-    Log(#[from] ReadError),
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Read(#[from] TransferReadError),
     #[error("cannot connect: {0}")]
     Connect(#[from] tonic::transport::Error),
     #[error("{}", .0.message())]
@@ -70,7 +69,8 @@ impl TransferSender {
         let (parts, stream) = mpsc::channel(PARTS_AHEAD);
         let reading = tokio::task::spawn_blocking(move || {
             // If this ends the stream early, the follower notices that the transfer is incomplete.
-            send_parts(&parts, to, &offer, &log, &store, &snapshot)
+            let reader = TransferReader::open(&offer, log, &store, &snapshot)?;
+            send_parts(&parts, wire::encode_offer(to, &offer), reader)
         });
         let answer = client.refill(ReceiverStream::new(stream)).await;
         let read = reading.await?;
@@ -84,27 +84,19 @@ impl TransferSender {
 /// Blocks on the disk and on the network. Ends early, without an error, when the receiver of `parts` is gone.
 fn send_parts(
     parts: &mpsc::Sender<proto::RefillRequest>,
-    to: NodeId,
-    offer: &SnapshotOffer,
-    log: &Log,
-    store: &SnapshotStore,
-    snapshot: &Snapshot,
-) -> Result<(), SendError> {
+    begin: proto::RefillBegin,
+    mut reader: TransferReader,
+) -> Result<(), TransferReadError> {
     let send = |part| parts.blocking_send(proto::RefillRequest { part: Some(part) }).is_ok();
-    let reader = store.reader(snapshot)?;
-    let mut open = send(Part::Begin(wire::encode_offer(to, offer)));
-    let (mut next, last) = (offer.log_base.last.index.next(), offer.snapshot_base.last.index);
-    while open && next <= last {
-        let batches = log.read(next, last, PART_BYTES)?;
-        next = batches.last().map_or(LogIndex(u64::MAX), |batch| batch.index().next());
-        let batches = batches.iter().map(|batch| batch.bytes().clone()).collect();
-        open = send(Part::Batches(proto::RefillBatches { batches }));
-    }
-    let mut offset = 0;
-    while open && offset < snapshot.file_bytes {
-        let bytes = reader.read_raw(offset, PART_BYTES)?;
-        offset += bytes.len() as u64;
-        open = !bytes.is_empty() && send(Part::Snapshot(bytes));
+    let mut open = send(Part::Begin(begin));
+    while open && let Some(content) = reader.read(PART_BYTES)? {
+        open = send(match content {
+            TransferContent::Batches(batches) => {
+                let batches = batches.iter().map(|batch| batch.bytes().clone()).collect();
+                Part::Batches(proto::RefillBatches { batches })
+            }
+            TransferContent::Snapshot(bytes) => Part::Snapshot(bytes),
+        });
     }
     Ok(())
 }
