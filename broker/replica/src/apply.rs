@@ -152,7 +152,7 @@ impl Replica {
     }
 
     fn answer(&mut self, waiter: Waiter, mut outcomes: Vec<Outcome>, now: Instant, lease_held: bool) {
-        self.metrics.answered(now.saturating_duration_since(waiter.since()));
+        self.metrics.answered(now.saturating_duration_since(waiter.since()), waiter.commands(), &outcomes);
         match waiter {
             Waiter::Proposal(proposal) => {
                 let answer = if lease_held { Ok(outcomes) } else { Err(ProposeError::LeadershipLost) };

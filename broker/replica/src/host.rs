@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_consensus::{AppendResponse, Membership, Message, Moment, View};
-use mainstay_messaging::FeatureLevel;
+use mainstay_messaging::{Command, FeatureLevel, Outcome};
 use mainstay_record::{Batch, LogIndex, NodeId, Timestamp};
 use mainstay_storage::{Log, Snapshot, SnapshotStore, Space};
 
@@ -150,7 +150,7 @@ pub trait Metrics: Send + Sync {
     fn clock_corrected(&self, by_ms: i64);
     fn proposed(&self, batch: &Batch);
     fn applied(&self, applied: LogIndex, committed: LogIndex);
-    /// A proposal was answered this long after it arrived.
-    fn answered(&self, after: Duration);
+    /// The leader has applied the commands of a request, this long after it arrived.
+    fn answered(&self, after: Duration, commands: &[Command], outcomes: &[Outcome]);
     fn observe_view(&self, view: &View);
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mainstay_replica::{DRAIN_TIMEOUT, STEP_DOWN_TIMEOUT};
 use mainstay_storage::{FileSystem, RealFileSystem};
-use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -22,7 +21,7 @@ use crate::http::{self, Health};
 use crate::internal;
 use crate::listen::{ClientPort, ListenError, TlsSource};
 use crate::memory::Budget;
-use crate::metrics::{BrokerMetrics, GroupMetrics};
+use crate::metrics::{BrokerMetrics, GroupMetrics, registry};
 use crate::peers::replication::{Connector, Identity, ReplicationService};
 use crate::peers::{Cluster, Credentials};
 use crate::rocketmq::ClientApi;
@@ -128,7 +127,7 @@ impl Broker {
         fs: Arc<dyn FileSystem>,
     ) -> Result<Self, BrokerError> {
         let config = Arc::new(config);
-        let mut registry = Registry::with_prefix("mainstay");
+        let mut registry = registry();
         let metrics = Arc::new(GroupMetrics::register(&mut registry));
         let budget = Budget::new(config.limits.memory);
         let replica = open(&config, fs, &metrics, &budget).await?;

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::{GroupHandle, Role};
-use crate::metrics::GroupMetrics;
+use crate::metrics::{GroupMetrics, render};
 use crate::peers::replication::Outbox;
 
 /// A replica or a disk that makes no progress for this long fails the liveness probe.
@@ -107,9 +107,8 @@ async fn metrics(State(health): State<Health>) -> Response {
     {
         health.metrics.update_lag(&view);
     }
-    let mut text = String::new();
-    match prometheus_client::encoding::text::encode(&mut text, &health.registry) {
-        Ok(()) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
+    match render(&health.registry, &health.group).await {
+        Ok(text) => ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }

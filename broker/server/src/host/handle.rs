@@ -24,6 +24,7 @@ use super::batches::{BatchReader, Batches};
 use super::clock::Clock;
 use super::pending_poll::PendingPoll;
 use crate::memory::{CallShares, Reservation, field_bytes};
+use crate::metrics::Traffic;
 use crate::spans;
 
 /// Bytes that a record takes in a batch in addition to its content.
@@ -44,6 +45,7 @@ pub(super) struct Shared {
     pub(super) log: Log,
     pub(super) batches: BatchReader,
     pub(super) clock: Clock,
+    pub(super) traffic: Arc<Traffic>,
 }
 
 impl fmt::Debug for GroupHandle {
@@ -219,6 +221,10 @@ impl GroupHandle {
     /// Topics, consumer groups and users, as last applied on this broker.
     pub fn metadata(&self) -> Arc<Metadata> {
         self.shared.metadata.load_full()
+    }
+
+    pub(crate) fn traffic(&self) -> &Traffic {
+        &self.shared.traffic
     }
 
     pub fn view(&self) -> GroupView {

@@ -48,6 +48,7 @@ pub(crate) fn open(
     let (publisher, addresses) = watch::channel(Arc::new(ClusterAddresses::configured(config)));
     let sender = TransferSender::new(addresses, Credentials::of(config));
     let directory = Arc::<Directory>::default();
+    let traffic = Arc::clone(&metrics.traffic);
     let host = |node: NodeId| {
         directory.add_own(&config.member, node);
         Host {
@@ -69,6 +70,7 @@ pub(crate) fn open(
         log: read_handle.log.clone(),
         batches: BatchReader::new(read_handle.log.clone()),
         clock,
+        traffic,
     };
     let task = runtime.spawn(run(joining, queue));
     let handle = GroupHandle { shared: Arc::new(shared) };

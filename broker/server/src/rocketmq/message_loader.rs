@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use mainstay_messaging::{Delivery, ReceiptHandle, TopicName};
+use mainstay_messaging::{Delivery, GroupName, ReceiptHandle, TopicName};
 use mainstay_proto::rocketmq::{Message, Resource};
 use mainstay_record::RecordId;
 use prost::Message as _;
@@ -16,6 +16,7 @@ use super::relayed_response::ANSWER_BYTES;
 use crate::host::{GroupHandle, LoadError, StoredMessage};
 use crate::listen::ConnectionHandle;
 use crate::memory::{AnswerReservation, AnswerShares};
+use crate::metrics::Volume;
 
 /// Each message is in memory twice: as read from the log, and as encoded for the client.
 pub(super) const COPIES_PER_MESSAGE: usize = 2;
@@ -73,6 +74,7 @@ pub(super) async fn load_records(
 pub(super) struct MessageLoader {
     pub(super) group: GroupHandle,
     pub(super) answers: AnswerShares,
+    pub(super) consumer_group: GroupName,
     pub(super) topic: TopicName,
     /// The topic as the client named it.
     pub(super) topic_resource: Resource,
@@ -156,9 +158,11 @@ impl MessageLoader {
     fn convert(&self, mut deliveries: VecDeque<Delivery>, (loaded, mut reservation): Loaded) -> LoadedPart {
         let (mut messages, mut unreadable, mut bytes) = (Vec::with_capacity(loaded.len()), Vec::new(), 0);
         let remaining = deliveries.split_off(loaded.len().min(deliveries.len()));
+        let mut volume = Volume::default();
         for (delivery, loaded) in deliveries.into_iter().zip(loaded) {
             match loaded {
                 Ok(stored) if matches_delivery(&stored, &delivery, &self.topic) => {
+                    volume.add(&stored.publish);
                     let topic = (&self.topic, self.topic_resource.clone());
                     let message = delivered_message(
                         stored,
@@ -178,6 +182,7 @@ impl MessageLoader {
             }
             unreadable.push(delivery.handle);
         }
+        self.group.traffic().delivered(&self.consumer_group, &self.topic, volume);
         reservation.shrink(COPIES_PER_MESSAGE * bytes);
         LoadedPart {
             messages,

@@ -29,6 +29,7 @@ use super::settings::MAX_RECEIVE_BATCH;
 use super::times::{lookup_end, poll_end, relay_end, wire_duration};
 use crate::host::{GroupView, matches_filter};
 use crate::memory::AnswerReservation;
+use crate::metrics::Volume;
 
 /// Messages that one scan reads at most, including those that the filter rejects.
 const MAX_SCANNED: u64 = 256;
@@ -174,12 +175,13 @@ impl ClientApi {
         let loaded =
             load_records(&self.inner.group, answers, connection, &records, Codecs::GRPC, until).await;
         let (loaded, mut reservation) = loaded.ok_or_else(no_memory)?;
-        let (mut bytes, host) = (0, self.store_host());
+        let (mut bytes, mut volume, host) = (0, Volume::default(), self.store_host());
         for ((offset, _), loaded) in located.iter().zip(loaded) {
             let stored =
                 loaded.map_err(|error| Refusal::new(Code::InternalServerError, error.to_string()))?;
             next = QueueOffset(offset.0 + 1);
             if accepts(&call.filter, &stored.publish) {
+                volume.add(&stored.publish);
                 let message = stored_message(stored, topic.clone(), (call.queue.queue, *offset), &host);
                 bytes += message.encoded_len();
                 messages.push(message);
@@ -188,6 +190,7 @@ impl ClientApi {
                 break;
             }
         }
+        self.inner.group.traffic().delivered(&call.group, &call.queue.topic, volume);
         reservation.shrink(COPIES_PER_MESSAGE * bytes);
         Ok(ScanResult { messages, next, bytes, reservation: Some(reservation) })
     }

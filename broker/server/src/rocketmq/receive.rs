@@ -209,6 +209,7 @@ impl ClientApi {
         let loader = MessageLoader {
             group: self.inner.group.clone(),
             answers: self.inner.budget.answers.clone(),
+            consumer_group: group.clone(),
             topic,
             topic_resource: topic_resource.cloned().unwrap_or_default(),
             visibility_timeout,

@@ -98,6 +98,14 @@ impl ClientApi {
         }
     }
 
+    pub(super) fn count_failed_send(&self, request: &SendMessageRequest, response: &SendMessageResponse) {
+        let Some(code) = response.status.as_ref().map(Status::code).filter(|code| *code != Code::Ok) else {
+            return;
+        };
+        let topic = full_name(request.messages.first().and_then(|message| message.topic.as_ref()));
+        self.inner.group.traffic().send_failed(&self.inner.group.metadata(), &topic, code.as_str_name());
+    }
+
     async fn send_to(
         &self,
         target: GroupId,

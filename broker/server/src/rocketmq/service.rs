@@ -49,7 +49,11 @@ impl MessagingService for ClientService {
     async fn send_message(&self, request: Request<SendMessageRequest>) -> Answer<SendMessageResponse> {
         let call = self.api.open_call(request, self.origin).await;
         let sent = call.run(|caller, request| self.api.send(caller, request)).await;
-        call.answer(sent, |status| send::refused(&call.request, status))
+        let response = call.answer(sent, |status| send::refused(&call.request, status))?;
+        if self.origin == Origin::Client {
+            self.api.count_failed_send(&call.request, response.get_ref());
+        }
+        Ok(response)
     }
 
     async fn query_assignment(

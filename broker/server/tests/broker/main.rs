@@ -15,6 +15,7 @@ mod filters;
 mod leadership_transfer;
 mod membership;
 mod metadata;
+mod metrics;
 mod mutual_tls;
 #[cfg(feature = "opentelemetry")]
 mod opentelemetry;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_consensus::{AppendResponse, Message, Moment, View};
-use mainstay_messaging::FeatureLevel;
+use mainstay_messaging::{Command, FeatureLevel, Outcome};
 use mainstay_record::{Batch, LogIndex, NodeId, Timestamp};
 use mainstay_replica::{
     Clock, Host, Job, Jobs, KnownPeer, Metrics, Peers, ReadHandle, Replica, SnapshotTransfer, Vitals,
@@ -269,6 +269,6 @@ impl Metrics for NoMetrics {
     fn clock_corrected(&self, _: i64) {}
     fn proposed(&self, _: &Batch) {}
     fn applied(&self, _: LogIndex, _: LogIndex) {}
-    fn answered(&self, _: Duration) {}
+    fn answered(&self, _: Duration, _: &[Command], _: &[Outcome]) {}
     fn observe_view(&self, _: &View) {}
 }

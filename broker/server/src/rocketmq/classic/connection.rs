@@ -167,6 +167,9 @@ impl ClassicApi {
             Err(refuse(response::SYSTEM_BUSY, "the broker's memory for held pulls is used up"))
         };
         let Response { frame, mut memory } = handled.unwrap_or_else(Failure::response);
+        if frame.code != response::SUCCESS && dispatch::is_send(request.code) {
+            self.count_failed_send(&request, frame.code);
+        }
         if !frame.remark.is_empty() {
             debug!(client = %session.ends.client, request = request.code, code = frame.code, frame.remark, "classic request refused");
         }

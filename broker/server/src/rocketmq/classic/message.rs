@@ -19,6 +19,7 @@ use mainstay_remoting::{Frame, response};
 use super::exchange::{Ends, Failure, Request, Response, refuse};
 use crate::host::StoredMessage;
 use crate::memory::{AnswerReservation, FIELD_OVERHEAD};
+use crate::metrics::Volume;
 use crate::rocketmq::ClientApi;
 use crate::rocketmq::compression::Codecs;
 use crate::rocketmq::limits::MAX_BODY_BYTES;
@@ -211,6 +212,7 @@ pub(super) struct MessageWriter<'a> {
     store_host: SocketAddr,
     properties: String,
     pub(super) body: Vec<u8>,
+    pub(super) volume: Volume,
 }
 
 impl MessageWriter<'_> {
@@ -239,6 +241,7 @@ impl MessageWriter<'_> {
             properties: &self.properties,
         };
         delivered.encode(&mut self.body);
+        self.volume.add(message);
     }
 
     fn set_properties(&mut self, message: &Publish, topic: &TopicName) {
@@ -273,6 +276,7 @@ impl ClientApi {
             store_host: ends.broker,
             properties: String::new(),
             body: Vec::new(),
+            volume: Volume::default(),
         }
     }
 

@@ -94,6 +94,7 @@ impl ClassicApi {
             );
         }
         unsent.deliveries = rest;
+        self.inner.group.traffic().delivered(&unsent.receive.group, topic, writer.volume);
         Ok(writer.finish(frame, memory))
     }
 

@@ -54,7 +54,7 @@ impl ClassicApi {
         };
         let code = match from {
             _ if !pulled.messages.is_empty() => {
-                return Box::pin(self.deliver(request, &queue, &filter, pulled)).await;
+                return Box::pin(self.deliver(request, &group, &queue, &filter, pulled)).await;
             }
             from if pulled.range.contains(&from) => response::PULL_RETRY_IMMEDIATELY,
             from if from == pulled.range.end => response::PULL_NOT_FOUND,
@@ -103,6 +103,7 @@ impl ClassicApi {
     async fn deliver(
         &self,
         request: &Request,
+        group: &GroupName,
         queue: &TopicQueue,
         filter: &MessageFilter,
         mut pulled: Pulled,
@@ -123,6 +124,7 @@ impl ClassicApi {
         {
             writer.push(&stored.publish, Some(queue), *at);
         }
+        self.inner.group.traffic().delivered(group, &queue.topic, writer.volume);
         let code = if writer.body.is_empty() { response::PULL_RETRY_IMMEDIATELY } else { response::SUCCESS };
         Ok(writer.finish(pull_response(code, &pulled), memory))
     }

@@ -126,6 +126,20 @@ impl ClassicApi {
         self.send_response(request, &envelope, &all_applied(outcomes)?)
     }
 
+    pub(super) fn count_failed_send(&self, request: &Request, code: i32) {
+        let name = match code {
+            response::SYSTEM_BUSY => "SYSTEM_BUSY",
+            response::MESSAGE_ILLEGAL => "MESSAGE_ILLEGAL",
+            response::SERVICE_NOT_AVAILABLE => "SERVICE_NOT_AVAILABLE",
+            response::NO_PERMISSION => "NO_PERMISSION",
+            response::TOPIC_NOT_EXIST => "TOPIC_NOT_EXIST",
+            response::INVALID_PARAMETER => "INVALID_PARAMETER",
+            _ => "SYSTEM_ERROR",
+        };
+        let topic = request.fields.get(SendFields::of(request).topic).unwrap_or_default();
+        self.inner.group.traffic().send_failed(&self.inner.group.metadata(), topic, name);
+    }
+
     fn envelope<'a>(&self, request: &Request, topic: &'a Topic) -> Result<Envelope<'a>, Failure> {
         let (names, fields) = (SendFields::of(request), &request.fields);
         let any = |_| self.inner.round_robin.advance(topic.name.as_str(), 1) % self.own_queues(topic).max(1);

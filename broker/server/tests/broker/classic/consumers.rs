@@ -96,7 +96,7 @@ async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
-    let (_server, mut client) = start().await;
+    let (server, mut client) = start().await;
     let mut offset = log_offset(&client.ok(send("a", "")).await);
     assert_eq!(client.call(send_back(offset, 1).with("originMsgId", "other")).await.code, SYSTEM_ERROR);
     client.begin(Frame { language: Language::GO, ..send_back(1 << 60, 1) }).await;
@@ -113,6 +113,17 @@ async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
     client.ok(set(send("own way", "DELAY=9"), "b", "%RETRY%g").with("j", 3).with("l", 2)).await;
     assert_eq!(bodies(&client.ok(pull("%DLQ%g", 0)).await), ["a", "own way"]);
     assert_eq!(client.unread, [], "the Go client would take a refusal for success");
+
+    client.call(send("a", "TIMER_DELAY_SEC=x")).await;
+    for (name, expected) in [
+        (r#"messages_in_total{topic="t"}"#, 1),
+        (r#"sends_failed_total{topic="t",code="MESSAGE_ILLEGAL"}"#, 1),
+        (r#"consumer_retries_total{consumer_group="g",topic="t"}"#, 1),
+        (r#"consumer_dead_letters_total{consumer_group="g",topic="t"}"#, 1),
+        (r#"messages_out_total{consumer_group="g",topic="%DLQ%g"}"#, 3),
+    ] {
+        assert_eq!(server.metric(&format!("mainstay_{name}")).await, expected, "{name}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

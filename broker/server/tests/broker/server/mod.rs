@@ -118,6 +118,10 @@ impl Server {
         self.addresses.internal
     }
 
+    pub(crate) async fn metrics(&self) -> String {
+        metrics::scrape(self.addresses.http).await
+    }
+
     /// Reads one of the broker's metrics.
     pub(crate) async fn metric(&self, name: &str) -> u64 {
         read_metric(self.addresses.http, name).await

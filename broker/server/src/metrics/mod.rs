@@ -1,28 +1,50 @@
-//! The broker's Prometheus metrics.
+//! The broker's Prometheus metrics. Those of topics and consumer groups are in `traffic`.
+
+mod traffic;
+mod traffic_report;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use mainstay_consensus::View;
+use mainstay_messaging::{Command, Outcome};
 use mainstay_record::{Batch, LogIndex};
 use mainstay_replica::Metrics;
 use mainstay_storage::Space;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
+pub(crate) use self::traffic::{Traffic, Volume};
+use self::traffic_report::{TrafficReport, family};
 use crate::host::GroupHandle;
 use crate::memory::{Budget, Share};
 use crate::peers::replication::Outbox;
 
 type Gauge64 = Gauge<u64, AtomicU64>;
+
+/// An empty registry for metrics of this program.
+pub(crate) fn registry() -> Registry {
+    Registry::with_prefix("mainstay")
+}
+
+/// The answer to a scrape, in the OpenMetrics format.
+pub(crate) async fn render(registered: &Registry, group: &GroupHandle) -> Result<String, std::fmt::Error> {
+    let mut traffic = registry();
+    traffic.register_collector(Box::new(TrafficReport::read(group).await));
+    let mut text = String::new();
+    encode_registry(&mut text, registered)?;
+    encode_registry(&mut text, &traffic)?;
+    encode_eof(&mut text)?;
+    Ok(text)
+}
 
 /// Metrics that the replica updates.
 #[derive(Debug)]
@@ -44,6 +66,7 @@ pub(crate) struct GroupMetrics {
     timers: Gauge64,
     half_messages: Gauge64,
     clock_correction: Gauge<f64, AtomicU64>,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl GroupMetrics {
@@ -65,6 +88,7 @@ impl GroupMetrics {
             timers: Gauge::default(),
             half_messages: Gauge::default(),
             clock_correction: Gauge::default(),
+            traffic: Arc::default(),
         };
         registry.register("group_leader", "1 while this broker leads its group", metrics.leader.clone());
         registry.register(
@@ -171,8 +195,9 @@ impl Metrics for GroupMetrics {
         self.commit.set(committed.0);
     }
 
-    fn answered(&self, after: Duration) {
+    fn answered(&self, after: Duration, commands: &[Command], outcomes: &[Outcome]) {
         self.latency.observe(after.as_secs_f64());
+        self.traffic.applied(commands, outcomes);
     }
 
     fn observe_view(&self, view: &View) {
@@ -227,6 +252,12 @@ impl Collector for BrokerMetrics {
         let quarantined: u64 = self.group.quarantined().iter().map(|file| file.records).sum();
         let gauges = [
             ("log_sync_max_seconds", "Longest fdatasync so far", log.sync_max.as_secs_f64()),
+            ("log_size_bytes", "Size of the log on the disk", self.group.log().size_bytes() as f64),
+            (
+                "log_available_bytes",
+                "Disk space that the log can still use",
+                self.group.log().available() as f64,
+            ),
             ("log_queued_bytes", "Bytes appended and not written yet", log.queued_bytes as f64),
             (
                 "log_short_of_space",
@@ -253,19 +284,16 @@ impl BrokerMetrics {
             ("memory_used_bytes", "Memory in use, by share of the budget", Share::used),
             ("memory_limit_bytes", "Size of each share of the memory budget", Share::bytes),
         ];
+        let shares = || self.budget.shares().into_iter().map(|(name, share)| ([("share", name)], share));
         for (name, help, read) in gauges {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (share, of) in self.budget.shares() {
-                let gauge = ConstGauge::new(read(of) as f64);
-                gauge.encode(family.encode_family(&[("share", share)])?)?;
-            }
+            family(
+                encoder,
+                name,
+                help,
+                shares().map(|(labels, of)| (labels, ConstGauge::new(read(of) as f64))),
+            )?;
         }
-        let help = "Times that work waited for memory, by share of the budget";
-        let mut family = encoder.encode_descriptor("memory_waits", help, None, MetricType::Counter)?;
-        for (share, of) in self.budget.shares() {
-            let counter = ConstCounter::new(of.waits());
-            counter.encode(family.encode_family(&[("share", share)])?)?;
-        }
-        Ok(())
+        let waits = shares().map(|(labels, of)| (labels, ConstCounter::new(of.waits())));
+        family(encoder, "memory_waits", "Times that work waited for memory, by share of the budget", waits)
     }
 }
