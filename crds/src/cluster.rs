@@ -7,10 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::{
-    api::core::v1::Toleration,
-    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Condition},
-};
+use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Condition};
 use kube::{CustomResource, KubeSchema};
 use mainstay_record::{DURATION_PATTERN, majority};
 use schemars::JsonSchema;
@@ -19,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::schema::{absent_or, free_values, quantities};
 pub use crate::{
     access::{Administrator, Auth, Authentication, Internal, Tls},
+    pod::{AntiAffinity, PodSettings, Scheduling},
     storage::{FOREVER, Retention, Storage, WhenDeleted},
 };
 
@@ -124,6 +122,9 @@ pub struct BrokerClusterSpec {
     /// CPU and memory of each broker.
     #[serde(default)]
     pub resources: Resources,
+    /// Labels, annotations, pull secrets, service account, security context, volumes and environment of the pods.
+    #[serde(default)]
+    pub pod: PodSettings,
     /// Where brokers may run.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -279,21 +280,6 @@ pub struct Resources {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "quantities")]
     pub limits: BTreeMap<String, Quantity>,
-}
-
-/// Where brokers may run. The members of a group avoid each other's node and zone where they can.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Scheduling {
-    /// Labels a node must have.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub node_selector: BTreeMap<String, String>,
-    /// Taints that the pods tolerate.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tolerations: Vec<Toleration>,
-    /// Priority class of the pods.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub priority_class_name: Option<String>,
 }
 
 impl BrokerClusterSpec {

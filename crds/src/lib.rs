@@ -7,6 +7,7 @@ mod access;
 pub mod cluster;
 pub mod condition;
 pub mod group;
+mod pod;
 mod schema;
 mod storage;
 

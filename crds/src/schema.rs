@@ -23,3 +23,13 @@ pub(crate) fn quantities(_: &mut SchemaGenerator) -> Schema {
         "additionalProperties": { "x-kubernetes-int-or-string": true },
     })
 }
+
+/// Schema of a part of a pod, which the API server checks when the operator applies it.
+pub(crate) fn free_object(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
+}
+
+/// Schema of a list of such parts.
+pub(crate) fn free_objects(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": "array", "maxItems": 64, "items": free_object(generator) })
+}

@@ -17,6 +17,9 @@ pub const FIELD_MANAGER: &str = "mainstay-operator";
 /// template. The StatefulSet has it, too.
 pub const CONFIG_ANNOTATION: &str = "mainstay.dev/config-hash";
 
+/// The keys of `spec.pod.annotations`, on the StatefulSet. They tell its annotations from those that others have added.
+pub const POD_ANNOTATIONS_ANNOTATION: &str = "mainstay.dev/pod-annotations";
+
 /// The number of broker groups that the cluster was created with, on `BrokerGroup`s and volume claims.
 pub const INITIAL_GROUPS_ANNOTATION: &str = "mainstay.dev/initial-groups";
 

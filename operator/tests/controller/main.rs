@@ -10,6 +10,7 @@ mod failover;
 mod group_calls;
 mod groups;
 mod leader_election;
+mod pod_settings;
 mod pods;
 mod repair;
 mod resources;

@@ -95,7 +95,7 @@ pub(crate) fn new_set(spec: Value) -> Object {
     first_group(spec, "broker:1", &Existing::default()).1
 }
 
-fn problems(spec: Value) -> Vec<String> {
+pub(crate) fn problems(spec: Value) -> Vec<String> {
     let identity = Identity { name: "orders".into(), namespace: "shop".into(), uid: "uid-1".into() };
     let outcome = read_spec(&spec).and_then(|spec| Plan::new(identity, spec));
     outcome.err().unwrap_or_default().iter().map(ToString::to_string).collect()

@@ -11,6 +11,7 @@ pub mod credentials;
 pub mod groups;
 pub mod members;
 pub mod objects;
+mod pod_settings;
 pub mod quantity;
 pub mod retention;
 pub mod revisions;
@@ -146,6 +147,7 @@ impl Plan {
         let failover_delay = parse("spec.failover.delay", &spec.failover.delay, true);
         let retention = retention::read(&spec.storage.retention, &mut errors);
         let settings = settings::read(&spec.config, &mut errors);
+        pod_settings::check(&spec.pod, &mut errors);
         if let Some(size) = retention.size
             && size < settings::segment_bytes(&settings)
         {

@@ -10,6 +10,7 @@ use super::{
     Plan, config_file,
     config_map::{Configuration, digest},
     objects::{Kind, Object, initial_groups, selector},
+    pod_settings,
     revisions::{self, EqualRevisions, Unobserved},
     secrets,
 };
@@ -21,6 +22,10 @@ pub const USER: i64 = 65_532;
 const CONFIG_VOLUME: &str = "config";
 /// Tells brokers the addresses for classic clients. Older brokers would refuse them in the configuration file.
 const CLASSIC_ADDRESS: &str = "MAINSTAY_CLASSIC_ADDRESS";
+const MEMBER: &str = "MAINSTAY_MEMBER";
+/// The environment variables and the volumes that the operator may give to a broker.
+pub(super) const VARIABLES: [&str; 2] = [MEMBER, CLASSIC_ADDRESS];
+pub(super) const VOLUMES: [&str; 5] = [CONFIG_VOLUME, names::DATA_VOLUME, "internal", "tls", "administrator"];
 
 /// The parts of an existing StatefulSet that the new version must respect.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -72,7 +77,10 @@ impl Existing {
         let config = volumes.into_iter().flatten().find(|volume| volume["name"] == CONFIG_VOLUME);
         let sources = config.and_then(|config| config["projected"]["sources"].as_array());
         let annotations = template["metadata"]["annotations"].as_object().into_iter().flatten();
-        let foreign = annotations.filter(|(key, _)| *key != names::CONFIG_ANNOTATION);
+        let of_spec = stateful_set.annotations().get(names::POD_ANNOTATIONS_ANNOTATION);
+        let own: Vec<&str> = of_spec.into_iter().flat_map(|keys| keys.split(',')).collect();
+        let foreign =
+            annotations.filter(|(key, _)| *key != names::CONFIG_ANNOTATION && !own.contains(&key.as_str()));
         Self {
             image: text(&template["spec"]["containers"][0]["image"]),
             config_map: sources.into_iter().flatten().find_map(|source| text(&source["configMap"]["name"])),
@@ -108,7 +116,10 @@ pub fn stateful_set(
     let cluster = &plan.identity.name;
     let image = plan.spec.image.as_ref().or(existing.image.as_ref()).map_or(default_image, String::as_str);
     let restart_key = template(plan, group, "", &configuration.restart_digest, image);
-    let restart_digest = digest(&json!([restart_key, existing.foreign_annotations]).to_string());
+    let of_spec = &plan.spec.pod.annotations;
+    let mut foreign = existing.foreign_annotations.clone();
+    foreign.retain(|key, _| !of_spec.contains_key(key));
+    let restart_digest = digest(&json!([restart_key, foreign]).to_string());
     // Pods of a template that `kubectl rollout undo` has brought back may need another configuration.
     let own_digest = existing.digest.as_ref().filter(|_| existing.digest == existing.written_digest);
     let is_replaced = own_digest.is_some_and(|digest| *digest != configuration.digest);
@@ -129,9 +140,13 @@ pub fn stateful_set(
     let mut object = Object::new(plan, Kind::StatefulSet, names::group(cluster, group), labels, spec);
     let mut annotations = equal_revisions.annotations();
     annotations.insert(names::CONFIG_ANNOTATION.to_owned(), configuration.digest.clone());
+    if !of_spec.is_empty() {
+        let keys: Vec<&str> = of_spec.keys().map(String::as_str).collect();
+        annotations.insert(names::POD_ANNOTATIONS_ANNOTATION.to_owned(), keys.join(","));
+    }
     object.body["metadata"]["annotations"] = json!(annotations);
     // A StatefulSet that replaces this one would restart the pods without them.
-    for (key, value) in &existing.foreign_annotations {
+    for (key, value) in &foreign {
         object.body["spec"]["template"]["metadata"]["annotations"][key] = json!(value);
     }
     // Pods of an older operator get it with their next image, which restarts them anyway.
@@ -156,10 +171,12 @@ fn template(plan: &Plan, group: u32, config_map: &str, digest: &str, image: &str
     labels.extend(
         plan.credentials.label().map(|label| (names::CREDENTIALS_LABEL.to_owned(), label.to_owned())),
     );
-    json!({
+    let mut template = json!({
         "metadata": { "labels": labels, "annotations": { (names::CONFIG_ANNOTATION): digest } },
         "spec": pod(plan, group, config_map, image),
-    })
+    });
+    pod_settings::add(&plan.spec.pod, &mut template);
+    template
 }
 
 fn claims(plan: &Plan) -> Value {
@@ -217,7 +234,6 @@ fn volumes(plan: &Plan, config_map: &str) -> Vec<Value> {
 }
 
 fn pod(plan: &Plan, group: u32, config_map: &str, image: &str) -> Value {
-    let scheduling = &plan.spec.scheduling;
     let mut pod = json!({
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
@@ -230,36 +246,11 @@ fn pod(plan: &Plan, group: u32, config_map: &str, image: &str) -> Value {
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": { "type": "RuntimeDefault" },
         },
-        "affinity": affinity(&plan.identity.name, group),
-        "topologySpreadConstraints": [{
-            "maxSkew": 1,
-            "topologyKey": "topology.kubernetes.io/zone",
-            "whenUnsatisfiable": "ScheduleAnyway",
-            "labelSelector": { "matchLabels": selector(&plan.identity.name, group) },
-        }],
         "containers": [container(plan, image)],
         "volumes": volumes(plan, config_map),
     });
-    if !scheduling.node_selector.is_empty() {
-        pod["nodeSelector"] = json!(scheduling.node_selector);
-    }
-    if !scheduling.tolerations.is_empty() {
-        pod["tolerations"] = json!(scheduling.tolerations);
-    }
-    if let Some(class) = &scheduling.priority_class_name {
-        pod["priorityClassName"] = json!(class);
-    }
+    pod_settings::schedule(&plan.spec.scheduling, &selector(&plan.identity.name, group), &mut pod);
     pod
-}
-
-fn affinity(cluster: &str, group: u32) -> Value {
-    json!({ "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{
-        "weight": 100,
-        "podAffinityTerm": {
-            "topologyKey": "kubernetes.io/hostname",
-            "labelSelector": { "matchLabels": selector(cluster, group) },
-        },
-    }] } })
 }
 
 fn container(plan: &Plan, image: &str) -> Value {
@@ -298,7 +289,7 @@ fn container(plan: &Plan, image: &str) -> Value {
         "imagePullPolicy": pull,
         "command": ["/mainstay-broker"],
         "args": ["run", "--config", format!("{}/broker.toml", config_file::FOLDER)],
-        "env": [{ "name": "MAINSTAY_MEMBER", "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.name" } } }],
+        "env": [{ "name": MEMBER, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.name" } } }],
         "ports": [
             port("client", names::CLIENT_PORT),
             port("internal", names::INTERNAL_PORT),
