@@ -41,6 +41,8 @@ serviceAccount:
 
 # Log level or filter, in the syntax of RUST_LOG.
 log: info
+# text or json. This is for the operator; brokers follow `spec.pod.env` of their cluster.
+logFormat: text
 
 resources:
   requests:
@@ -58,3 +60,20 @@ priorityClassName: ""
 
 podDisruptionBudget:
   enabled: true
+
+# PodMonitors and rules need the Prometheus Operator.
+monitoring:
+  # For all of these objects, so that Prometheus selects them.
+  labels: {}
+  podMonitor:
+    enabled: false
+    interval: 30s
+  rules:
+    enabled: false
+    # Where the pages of docs/operations can be read. Each alert links to one of them.
+    runbookUrl: docs/operations
+    # Also records the metrics under the names that dashboards for Apache RocketMQ use.
+    rocketmqNames: false
+  # A ConfigMap for the sidecar of Grafana.
+  dashboard:
+    enabled: false

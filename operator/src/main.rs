@@ -110,7 +110,7 @@ fn start(run: Run) -> anyhow::Result<()> {
     if run.log_json {
         log.json().init()
     } else {
-        log.init()
+        log.with_ansi(false).init()
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(operate(run))

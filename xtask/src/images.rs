@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::cargo::cargo;
 use crate::cluster::Location;
+use crate::registry;
 
 /// Packages that get an image. The binary and the image have the name of the package.
 pub(crate) const IMAGE_PACKAGES: [&str; 2] = ["mainstay-broker", "mainstay-operator"];
@@ -26,13 +27,22 @@ pub(crate) struct Arguments {
     #[arg(long)]
     load: bool,
     #[command(flatten)]
+    target: registry::Target,
+    #[command(flatten)]
     location: Location,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let programs = build_packages(Profile::Release, product())?;
-    for archive in programs.images()? {
+    for (_, archive) in programs.images()? {
         println!("{}", archive.display());
+    }
+    if let Some(values) = arguments.target.push(&programs)? {
+        println!(
+            "\nTo install them:\n  helm upgrade --install mainstay charts/mainstay --namespace mainstay-system \
+             --create-namespace --values {}",
+            values.display()
+        );
     }
     if arguments.load {
         programs.load(&*mainstay_clusters::attach(&arguments.location.run_dir)?)?;
@@ -104,18 +114,18 @@ impl Programs {
     /// Loads the images on every node of the cluster.
     pub(crate) fn load(&self, cluster: &dyn Cluster) -> Result<()> {
         let step = Step::start(format!("loading the images on {} nodes", cluster.nodes().len()), "");
-        for archive in self.images()? {
+        for (_, archive) in self.images()? {
             cluster.load_image(&archive)?;
         }
         step.done();
         Ok(())
     }
 
-    /// Writes the images, and returns the paths of the archives.
-    fn images(&self) -> Result<Vec<PathBuf>> {
+    /// Writes the images, and returns their names and the paths of their archives.
+    pub(crate) fn images(&self) -> Result<Vec<(&'static str, PathBuf)>> {
         let folder = mainstay_clusters::work_folder().join("images");
         let in_images = self.binaries.iter().filter(|binary| IMAGE_PACKAGES.contains(&binary.name));
-        in_images.map(|binary| write_image(binary, self.tag, &folder)).collect()
+        in_images.map(|binary| Ok((binary.name, write_image(binary, self.tag, &folder)?))).collect()
     }
 
     /// Changes with every build of the operator, because the tag of the image does not.

@@ -12,6 +12,7 @@ mod images;
 mod mutants;
 mod previous_version;
 mod priority;
+mod registry;
 mod tally;
 mod test;
 mod test_programs;

@@ -87,6 +87,10 @@ spec:
                   fieldPath: metadata.name
             - name: RUST_LOG
               value: {{ .Values.log | quote }}
+            {{- if eq .Values.logFormat "json" }}
+            - name: MAINSTAY_LOG_JSON
+              value: "true"
+            {{- end }}
           ports:
             - name: http
               containerPort: 8080

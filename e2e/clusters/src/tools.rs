@@ -11,7 +11,9 @@ use anyhow::Result;
 pub(crate) use golang::GoProgram;
 pub use golang::cache_folder;
 pub(crate) use packages::{cni_plugins, ensure_local_packages};
-pub use packages::{ensure_fault_packages, ensure_fuzz_packages};
+pub use packages::{
+    ensure_fault_packages, ensure_fuzz_packages, ensure_prometheus, ensure_registry, ensure_skopeo,
+};
 
 /// All programs of a cluster in one binary, including etcd and CoreDNS.
 const KUBERNETES: GoProgram = GoProgram {

@@ -7,6 +7,7 @@
 mod changes;
 mod deployment;
 mod log;
+mod prometheus;
 mod runner;
 mod scenarios;
 mod sigkill;

@@ -97,17 +97,11 @@ fn operator_problems(logs: &Path) -> Vec<String> {
     let mut lines: Vec<String> = files
         .filter(is_operator)
         .filter_map(|path| fs::read_to_string(path).ok())
-        .flat_map(|log| log.lines().map(without_colours).collect::<Vec<_>>())
+        .flat_map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>())
         .filter(|line| [" WARN ", "ERROR "].iter().any(|level| line.contains(level)))
         .collect();
     lines.sort();
     lines.split_off(lines.len().saturating_sub(MAX_PROBLEMS))
-}
-
-fn without_colours(line: &str) -> String {
-    let mut parts = line.split('\u{1b}');
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, part| text + part.split_once('m').map_or("", |(_, rest)| rest))
 }
 
 /// Restores what other scenarios need, whatever state the failed one left.

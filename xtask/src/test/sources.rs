@@ -1,4 +1,4 @@
-//! Checks that only read the sources: formatting, lints, licenses, the Helm chart.
+//! Checks that only read the sources: formatting, lints, licenses, the Helm chart and its alerts.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -32,6 +32,7 @@ pub(super) fn check(tally: &mut Tally) -> Result<()> {
         )
     });
     chart(tally);
+    tally.check("alerts fire when they should, and have a runbook", alerts);
     Ok(())
 }
 
@@ -51,6 +52,23 @@ fn chart(tally: &mut Tally) {
         ensure!(refused.is_err(), "values.schema.json accepts unknown values");
         Ok(())
     });
+}
+
+fn alerts() -> Result<()> {
+    const TESTS: &str = "e2e/monitoring/alerts.test.yaml";
+    mainstay_clusters::ensure_prometheus()?;
+    let root = e2e::repository();
+    succeed(Command::new("promtool").current_dir(&root).args(["test", "rules", TESTS]))?;
+    let rules = std::fs::read_to_string(root.join("charts/mainstay/files/monitoring/alerts.yaml"))?;
+    let tests = std::fs::read_to_string(root.join(TESTS))?;
+    for rule in rules.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap_or_default();
+        ensure!(tests.contains(&format!("\"{name}\"")), "{name} has no test in {TESTS}");
+        let page = rule.split_once("runbook_url: ").and_then(|(_, url)| url.split(['#', '\n']).next());
+        let runbook = page.and_then(|page| std::fs::read_to_string(root.join(page)).ok());
+        ensure!(runbook.is_some_and(|page| page.contains(name)), "{name} has no runbook that names it");
+    }
+    Ok(())
 }
 
 /// The path of cargo-deny in a fixed version, which is built into the cache the first time.

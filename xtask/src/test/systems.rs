@@ -9,7 +9,7 @@ use mainstay_e2e::Precision;
 
 use crate::images::{self, Programs};
 use crate::tally::{Execution, Tally};
-use crate::{e2e, mutants, previous_version};
+use crate::{e2e, mutants, previous_version, registry};
 
 /// Rounds with `--all`.
 const ROUNDS: u32 = 5;
@@ -77,5 +77,6 @@ pub(super) fn kubernetes(tally: &mut Tally, run_dir: &Path, full_length: bool) -
         tally.count(outcome.name, outcome.failure.as_deref());
         tally.add_time(outcome.name, outcome.took);
     }
+    tally.check("images are pushed to a registry", || registry::try_locally(&images::build()?));
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Programs from Debian packages: container runtime, CNI plugins, network tools.
+//! Programs from Debian packages: container runtime, CNI plugins, network tools, Prometheus, a registry.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -27,6 +28,9 @@ const PROGRAMS: [(&str, &str); 14] = [
     ("mount", "mount"),
     ("umount", "mount"),
 ];
+
+/// Packages that start a system service of their name. It is not needed, because tests start their own processes.
+const SERVICES: [&str; 3] = ["containerd", "docker-registry", "prometheus"];
 
 /// Where distributions install the CNI plugins.
 const CNI_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
@@ -68,6 +72,32 @@ pub fn ensure_fault_packages() -> Result<()> {
 /// If something is missing and cannot be installed. The error names the packages.
 pub fn ensure_fuzz_packages() -> Result<()> {
     ensure("libFuzzer", || missing_of(&[("c++", "g++"), ("prlimit", "util-linux")]))
+}
+
+/// Installs `prometheus` and `promtool` if they are missing.
+///
+/// # Errors
+/// If that is not possible. The error names the packages.
+pub fn ensure_prometheus() -> Result<()> {
+    ensure("the tests of metrics and alerts", || {
+        missing_of(&[("prometheus", "prometheus"), ("promtool", "prometheus")])
+    })
+}
+
+/// Installs `skopeo` if it is missing.
+///
+/// # Errors
+/// If that is not possible. The error names the package.
+pub fn ensure_skopeo() -> Result<()> {
+    ensure("pushing images", || missing_of(&[("skopeo", "skopeo")]))
+}
+
+/// Installs `docker-registry` if it is missing.
+///
+/// # Errors
+/// If that is not possible. The error names the package.
+pub fn ensure_registry() -> Result<()> {
+    ensure("the test of pushing images", || missing_of(&[("docker-registry", "docker-registry")]))
 }
 
 fn ensure(purpose: &str, missing: impl Fn() -> Vec<&'static str>) -> Result<()> {
@@ -116,11 +146,14 @@ fn missing_of(programs: &[(&'static str, &'static str)]) -> Vec<&'static str> {
 fn install(packages: &[&str]) -> Result<()> {
     let step =
         Step::start(format!("installing {}", packages.join(" ")), "Debian packages, about half a minute");
+    // Parts of the tests install at the same time, and `apt-get update` does not wait for another one.
+    let lock = File::create("/run/mainstay-packages.lock").context("create the lock for installing")?;
+    lock.lock().context("wait for another installation")?;
     command::output(apt_get().arg("update"))?;
     command::output(apt_get().args(["install", "--yes", "--no-install-recommends"]).args(packages))?;
-    // The package also starts a containerd as a system service. It is not needed, because every node runs its own.
-    if packages.contains(&"containerd") && Path::new("/run/systemd/system").exists() {
-        command::output(Command::new("systemctl").args(["disable", "--now", "containerd.service"]))?;
+    let has_systemd = Path::new("/run/systemd/system").exists();
+    for service in SERVICES.iter().filter(|service| has_systemd && packages.contains(service)) {
+        command::output(Command::new("systemctl").args(["disable", "--now", service]))?;
     }
     step.done();
     Ok(())

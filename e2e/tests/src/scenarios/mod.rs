@@ -7,6 +7,7 @@ mod group_changes;
 mod leader_killed;
 mod maintenance;
 mod mode_changes;
+mod monitoring;
 mod operator_down;
 mod problems;
 mod repairs;
@@ -91,6 +92,7 @@ pub fn all() -> &'static [Scenario] {
         certificates::SCENARIO,
         repairs::SCENARIO,
         problems::SCENARIO,
+        monitoring::SCENARIO,
         certificates::LOST,
         maintenance::SCENARIO,
         upgrade::SCENARIO,

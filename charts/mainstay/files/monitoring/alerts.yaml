@@ -1,0 +1,110 @@
+# Alerts for brokers and operator. They need the labels that the chart's PodMonitor adds: namespace, pod,
+# broker_cluster and broker_group. The chart puts `monitoring.rules.runbookUrl` in place of `docs/operations`.
+groups:
+  - name: mainstay-brokers
+    rules:
+      - alert: MainstayNoLeader
+        # A broker that does not answer has no metrics, so it counts as 0.
+        expr: >-
+          max by (namespace, broker_cluster, broker_group)
+          (mainstay_group_serving or 0 * up{broker_cluster!="", broker_group!=""}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Broker group {{ $labels.broker_group }} of {{ $labels.broker_cluster }} has no leader and takes no messages.
+          runbook_url: docs/operations/no-leader.md
+      - alert: MainstayBrokerDown
+        expr: up{broker_cluster!="", broker_group!=""} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Broker {{ $labels.pod }} does not answer.
+          runbook_url: docs/operations/broker-not-ready.md
+      - alert: MainstayFollowerLagging
+        expr: mainstay_group_follower_lag_batches > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} is {{ $value }} batches behind its leader {{ $labels.pod }}.
+          runbook_url: docs/operations/broker-not-ready.md
+      - alert: MainstayDiskFull
+        expr: mainstay_log_short_of_space == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Broker {{ $labels.pod }} has no disk space for new messages.
+          runbook_url: docs/operations/disk-full.md
+      - alert: MainstayDiskFillingUp
+        expr: mainstay_log_available_bytes / (mainstay_log_available_bytes + mainstay_log_size_bytes) < 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Broker {{ $labels.pod }} has {{ $value | humanizePercentage }} of its disk space left.
+          runbook_url: docs/operations/disk-full.md
+      - alert: MainstayDiskSlow
+        expr: rate(mainstay_log_sync_time_seconds_total[5m]) / rate(mainstay_log_syncs_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: An fdatasync takes {{ $value | humanizeDuration }} on broker {{ $labels.pod }}.
+          runbook_url: docs/operations/sends-fail.md
+      - alert: MainstayMemoryShort
+        expr: rate(mainstay_memory_waits_total[5m]) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Work keeps waiting for the memory share {{ $labels.share }} on broker {{ $labels.pod }}.
+          runbook_url: docs/operations/memory.md
+      - alert: MainstayClockWrong
+        expr: abs(mainstay_group_clock_correction_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of broker {{ $labels.pod }} is wrong by {{ $value | humanizeDuration }}.
+          runbook_url: docs/operations/wrong-clock.md
+      - alert: MainstayMessagesQuarantined
+        expr: mainstay_log_quarantined_records > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Broker {{ $labels.pod }} has {{ $value }} records in quarantine, which no consumer gets.
+          runbook_url: docs/operations/quarantined-messages.md
+  - name: mainstay-messages
+    rules:
+      - alert: MainstaySendsFailing
+        expr: sum by (namespace, broker_cluster, topic, code) (rate(mainstay_sends_failed_total[5m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Sends to topic '{{ $labels.topic }}' of {{ $labels.broker_cluster }} fail with {{ $labels.code }}.
+          runbook_url: docs/operations/sends-fail.md
+      - alert: MainstayConsumerLagging
+        expr: max by (namespace, broker_cluster, consumer_group, topic) (mainstay_consumer_lag_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Consumer group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in topic {{ $labels.topic }}.
+          runbook_url: docs/operations/consumer-gets-nothing.md
+      - alert: MainstayDeadLetters
+        expr: >-
+          sum by (namespace, broker_cluster, consumer_group, topic)
+          (increase(mainstay_consumer_dead_letters_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Consumer group {{ $labels.consumer_group }} has given up messages of topic {{ $labels.topic }}.
+          runbook_url: docs/operations/dead-letters.md
+      - alert: MainstayTransactionsOpen
+        expr: max by (namespace, broker_cluster, broker_group) (mainstay_half_messages_pending) > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Broker group {{ $labels.broker_group }} of {{ $labels.broker_cluster }} has {{ $value }} open transactions.
+          runbook_url: docs/operations/open-transactions.md
+  - name: mainstay-operator
+    rules:
+      - alert: MainstayNoActiveOperator
+        expr: absent(mainstay_operator_active == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No operator is active. A lost leader is not replaced in the modes Sync and Async.
+          runbook_url: docs/operations/no-leader.md#the-operator-is-down

@@ -1,0 +1,105 @@
+# Tests of the chart's alerts, for `promtool test rules`. Each value is just below its threshold, and then just above.
+rule_files: [../../charts/mainstay/files/monitoring/alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: a healthy cluster raises no alert
+    interval: 1m
+    input_series:
+      - series: 'up{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1x30
+      - series: 'mainstay_group_serving{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1x30
+      - series: 'mainstay_group_follower_lag_batches{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", node="2"}'
+        values: 1000x30
+      - series: 'mainstay_log_short_of_space{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0x30
+      - series: 'mainstay_log_available_bytes{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 16x30
+      - series: 'mainstay_log_size_bytes{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 85x30
+      - series: 'mainstay_log_sync_time_seconds_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0+9x30
+      - series: 'mainstay_log_syncs_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0+100x30
+      - series: 'mainstay_memory_waits_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", share="requests"}'
+        values: 0+50x30
+      - series: 'mainstay_group_clock_correction_seconds{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: -1x30
+      - series: 'mainstay_log_quarantined_records{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0x30
+      - series: 'mainstay_sends_failed_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", topic="orders", code="X"}'
+        values: 0+5x30
+      - series: 'mainstay_consumer_lag_seconds{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", consumer_group="billing", topic="orders"}'
+        values: 300x30
+      - series: 'mainstay_consumer_dead_letters_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", consumer_group="billing", topic="orders"}'
+        values: 7x30
+      - series: 'mainstay_half_messages_pending{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1000x30
+      - series: 'mainstay_operator_active{pod="a"}'
+        values: 0x30
+      - series: 'mainstay_operator_active{pod="b"}'
+        values: 1x30
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS[30m])', eval_time: 30m, exp_samples: []}
+  - name: each problem raises its alert
+    interval: 1m
+    input_series:
+      - series: 'up{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0x30
+      - series: 'mainstay_group_follower_lag_batches{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", node="2"}'
+        values: 1001x30
+      - series: 'mainstay_log_short_of_space{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1x30
+      - series: 'mainstay_log_available_bytes{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 14x30
+      - series: 'mainstay_log_size_bytes{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 85x30
+      - series: 'mainstay_log_sync_time_seconds_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0+11x30
+      - series: 'mainstay_log_syncs_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 0+100x30
+      - series: 'mainstay_memory_waits_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", share="requests"}'
+        values: 0+70x30
+      - series: 'mainstay_group_clock_correction_seconds{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: -2x30
+      - series: 'mainstay_log_quarantined_records{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1x30
+      - series: 'mainstay_sends_failed_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", topic="orders", code="X"}'
+        values: 0+7x30
+      - series: 'mainstay_consumer_lag_seconds{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", consumer_group="billing", topic="orders"}'
+        values: 301x30
+      - series: 'mainstay_consumer_dead_letters_total{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0", consumer_group="billing", topic="orders"}'
+        values: 7x20 8x9
+      - series: 'mainstay_half_messages_pending{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1001x30
+      - series: 'mainstay_operator_active{pod="a"}'
+        values: 0x30
+      - series: 'mainstay_operator_active{pod="b"}'
+        values: 0x30
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="MainstayNoLeader"}', value: 1}
+          - {labels: '{alertname="MainstayBrokerDown"}', value: 1}
+          - {labels: '{alertname="MainstayFollowerLagging"}', value: 1}
+          - {labels: '{alertname="MainstayDiskFull"}', value: 1}
+          - {labels: '{alertname="MainstayDiskFillingUp"}', value: 1}
+          - {labels: '{alertname="MainstayDiskSlow"}', value: 1}
+          - {labels: '{alertname="MainstayMemoryShort"}', value: 1}
+          - {labels: '{alertname="MainstayClockWrong"}', value: 1}
+          - {labels: '{alertname="MainstayMessagesQuarantined"}', value: 1}
+          - {labels: '{alertname="MainstaySendsFailing"}', value: 1}
+          - {labels: '{alertname="MainstayConsumerLagging"}', value: 1}
+          - {labels: '{alertname="MainstayDeadLetters"}', value: 1}
+          - {labels: '{alertname="MainstayTransactionsOpen"}', value: 1}
+          - {labels: '{alertname="MainstayNoActiveOperator"}', value: 1}
+  - name: a failover raises no alert
+    interval: 1m
+    input_series:
+      - series: 'mainstay_group_serving{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-0"}'
+        values: 1x9 0x20
+      - series: 'mainstay_group_serving{namespace="shop", broker_cluster="orders", broker_group="0", pod="orders-0-1"}'
+        values: 0x10 1x19
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertname="MainstayNoLeader", alertstate="firing"}[30m])', eval_time: 30m, exp_samples: []}

@@ -1,0 +1,136 @@
+//! A real Prometheus scrapes brokers and operator as the chart says. Every query that we ship has an answer, and a
+//! dead letter raises its alert.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mainstay_checker::Options;
+use mainstay_clusters::wait_until;
+use serde_json::Value;
+
+use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
+use crate::deployment::{Deployment, text};
+use crate::log::log;
+use crate::prometheus::{Prometheus, read_objects};
+use crate::traffic::{Traffic, TrafficOptions};
+use crate::world::{SYSTEM, World};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "monitoring",
+    description: "a real Prometheus answers every panel and every rule of the chart, and an alert fires",
+    scope: Scope::Namespace,
+    run,
+};
+
+/// Settings of the pods that a company would ask for.
+const POD_SETTINGS: &str = "  pod:
+    labels: {team: payments}
+    env: [{name: MAINSTAY_LOG_FORMAT, value: json}]
+    volumes: [{name: scratch, emptyDir: {}}]
+    volumeMounts: [{name: scratch, mountPath: /scratch}]
+  scheduling: {antiAffinity: Required}
+";
+
+fn run(world: &World) -> Result<()> {
+    let spec = manifest(&format!("{THREE_REPLICAS}{POD_SETTINGS}"));
+    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &spec, ROLLOUT)?;
+    let chart = render_chart(world)?;
+    let prometheus = Prometheus::start(world, deployment.namespace(), &chart)?;
+    let options = TrafficOptions { rate: Some(20), ..TrafficOptions::default() };
+    deployment.create_topic(&options.topic, 4)?;
+    let mut traffic = Traffic::start(&deployment, &options)?;
+    let refused = deployment.mainstay(&["message", "send", "orders", "late", "--delay", "1m"]);
+    ensure!(refused.is_err(), "a normal topic has taken a delayed message");
+
+    raise_dead_letter_alert(&deployment, &prometheus)?;
+    for (name, query) in shipped_queries(&deployment, &chart)? {
+        let series = prometheus.wait_answer(&query)?;
+        log(format_args!("{name}: {} series, such as {}", series.len(), series[0]));
+    }
+    traffic.wait_acknowledged(100, ROLLOUT)?;
+    let (report, _) = traffic.finish(&Options::default())?;
+    ensure_clean(&report, 100)?;
+    prometheus.wait_answer(&format!(
+        r#"sum(mainstay_messages_in_total{{topic="orders"}}) >= {}"#,
+        report.acknowledged
+    ))?;
+    let surplus = prometheus
+        .query(&format!(r#"sum(mainstay_messages_in_total{{topic="orders"}}) > {}"#, report.sent))?;
+    ensure!(surplus.is_empty(), "{} messages were sent, but the brokers count {surplus:?}", report.sent);
+    check_json_logs(&deployment)?;
+    deployment.remove()
+}
+
+fn render_chart(world: &World) -> Result<Vec<Value>> {
+    let path = |file: &str| world.repository().join(file).to_string_lossy().into_owned();
+    let rendered = world.cluster().helm(&[
+        "template",
+        "mainstay",
+        &path("charts/mainstay"),
+        &format!("--namespace={SYSTEM}"),
+        &format!("--values={}", path("examples/monitoring/values.yaml")),
+        "--set=monitoring.rules.rocketmqNames=true",
+        "--show-only=templates/monitoring.yaml",
+    ])?;
+    let file = world.results().join("monitoring.yaml");
+    fs::write(&file, rendered)?;
+    read_objects(world, &file)
+}
+
+fn raise_dead_letter_alert(deployment: &Deployment<'_>, prometheus: &Prometheus<'_>) -> Result<()> {
+    deployment.create_topic("poison", 1)?;
+    deployment.mainstay(&["group", "create", "picky", "--max-attempts", "1"])?;
+    deployment.mainstay(&["message", "send", "poison", "indigestible"])?;
+    let receive = ["message", "receive", "poison", "--group=picky", "--no-ack", "--invisible=1", "--wait=1"];
+    deployment.mainstay(&receive)?;
+    prometheus
+        .wait_answer(r#"count(mainstay_consumer_dead_letters_total{consumer_group="picky"} == 0) == 3"#)?;
+    let alert = r#"ALERTS{alertname="MainstayDeadLetters", alertstate="firing", broker_cluster="orders"}"#;
+    wait_until("the alert to fire", Duration::from_secs(60), || {
+        deployment.mainstay(&receive)?;
+        let firing = prometheus.query(alert)?;
+        firing.iter().for_each(log);
+        Ok(firing.is_empty().then(|| "it does not".into()))
+    })
+    .map(drop)
+}
+
+/// The queries of the dashboard and of the example for KEDA, the recorded metrics, and the metrics that alerts read.
+fn shipped_queries(deployment: &Deployment<'_>, chart: &[Value]) -> Result<Vec<(String, String)>> {
+    let (world, namespace) = (deployment.world(), deployment.namespace());
+    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
+    let of_kind = |kind| chart.iter().find(|object| object["kind"] == kind).context(kind);
+    let dashboard: Value = text(&of_kind("ConfigMap")?["data"]["mainstay.json"]).parse()?;
+    let mut queries = Vec::new();
+    for panel in items(&dashboard["panels"]) {
+        for target in items(&panel["targets"]) {
+            let query = text(&target["expr"]).replace("$namespace", namespace).replace("$cluster", "orders");
+            queries.push((
+                format!("panel '{}'", text(&panel["title"])),
+                query.replace("$__rate_interval", "1m"),
+            ));
+        }
+    }
+    let rules = items(&of_kind("PrometheusRule")?["spec"]["groups"]);
+    for rule in rules.iter().flat_map(|group| items(&group["rules"])) {
+        queries.extend(rule["record"].as_str().map(|name| ("recorded".to_owned(), name.to_owned())));
+        let (alert, expression) = (text(&rule["alert"]), text(&rule["expr"]));
+        let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let read = words.filter(|word| !alert.is_empty() && word.starts_with("mainstay_"));
+        queries.extend(read.map(|metric| (format!("read by {alert}"), format!("count({metric})"))));
+    }
+    let keda = read_objects(world, &world.repository().join("examples/monitoring/keda.yaml"))?;
+    let query =
+        text(&keda.first().context("the example is empty")?["spec"]["triggers"][0]["metadata"]["query"]);
+    queries.push(("KEDA".to_owned(), query.replace("default", namespace)));
+    Ok(queries)
+}
+
+/// Label and environment of `spec.pod` have reached the brokers.
+fn check_json_logs(deployment: &Deployment<'_>) -> Result<()> {
+    let logs = deployment.kubectl(&["logs", "--selector=team=payments", "--tail=-1"])?;
+    let is_json = |line: &str| line.parse::<Value>().is_ok_and(|line| line["level"].is_string());
+    ensure!(!logs.is_empty() && logs.lines().all(is_json), "the brokers do not log JSON:\n{logs}");
+    Ok(())
+}
