@@ -34,6 +34,10 @@ pub mod reason {
     pub const CERTIFICATE_REPLACED: &str = "CertificateReplaced";
     /// Event: a broker does not load the files that come before a new certificate.
     pub const CERTIFICATE_DELAYED: &str = "CertificateDelayed";
+    /// The cluster of a topic, a consumer group or a user does not exist, or does not answer.
+    pub const CLUSTER_UNAVAILABLE: &str = "ClusterUnavailable";
+    /// The brokers refuse a topic, a consumer group or a user as it is declared, or its deletion.
+    pub const REFUSED_BY_BROKER: &str = "RefusedByBroker";
     pub const BROKERS_NOT_READY: &str = "BrokersNotReady";
     pub const NO_LEADER: &str = "NoLeader";
     pub const NO_WRITE_QUORUM: &str = "NoWriteQuorum";

@@ -1,11 +1,13 @@
 //! The custom resources of Mainstay, group `mainstay.dev/v1alpha1`, and the YAML generated from them.
 //!
 //! Users write a [`BrokerCluster`]. The operator writes a [`BrokerGroup`] for each broker group, which shows its state.
+//! Topics, consumer groups and users can be [`declared`] as well.
 //! The files in `crds/yaml` and in the chart always equal [`yaml_files`]; a test checks that.
 
 mod access;
 pub mod cluster;
 pub mod condition;
+pub mod declared;
 pub mod group;
 mod pod;
 mod schema;
@@ -24,7 +26,13 @@ pub const VERSION: &str = "v1alpha1";
 
 /// All definitions, in the order in which to apply them.
 pub fn definitions() -> Vec<CustomResourceDefinition> {
-    vec![BrokerCluster::crd(), BrokerGroup::crd()]
+    vec![
+        BrokerCluster::crd(),
+        BrokerGroup::crd(),
+        declared::Topic::crd(),
+        declared::ConsumerGroup::crd(),
+        declared::User::crd(),
+    ]
 }
 
 /// File name and YAML text of every definition.

@@ -2,6 +2,7 @@
 //!
 //! - [`group`]: reconciles one broker group. [`group::decide`] holds the rules, which are pure.
 //! - `cluster`: reconciles one `BrokerCluster`: checks the spec and applies the Kubernetes objects.
+//! - `declared`: reconciles `Topic`s, `ConsumerGroup`s and `User`s.
 //! - `watcher`: watches `BrokerCluster`s and runs a reconciler for each.
 //! - [`leader_election`]: makes one of several operators the active one.
 //!
@@ -11,6 +12,8 @@
 pub mod cluster;
 #[cfg(feature = "controller")]
 pub mod context;
+#[cfg(feature = "controller")]
+pub mod declared;
 #[cfg(feature = "controller")]
 pub mod events;
 pub mod group;

@@ -22,7 +22,8 @@ use crate::{
         reconciler,
     },
     context::Context,
-    group::pods::PodCache,
+    declared::{self, ClusterDirectory},
+    group::{brokers::Brokers, credentials::Credentials, pods::PodCache},
 };
 
 /// The running reconciler of one cluster.
@@ -47,8 +48,11 @@ pub async fn run(context: Context, namespace: Option<String>, stop: Cancellation
         Some(namespace) => Api::namespaced_with(context.client.clone(), namespace, &resource),
         None => Api::all_with(context.client.clone(), &resource),
     };
+    let directory = ClusterDirectory::new(pods.clone());
+    let reconcile_declared = declared::run(context.clone(), namespace, directory.clone());
     let mut clusters = ClusterWatcher {
         context,
+        directory,
         pods,
         objects,
         stop: stop.child_token(),
@@ -69,6 +73,7 @@ pub async fn run(context: Context, namespace: Option<String>, stop: Cancellation
         () = watch_pods => {}
         () = watch_objects => {}
         () = watch_clusters => {}
+        () = reconcile_declared => {}
         () = stop.cancelled() => {}
     }
     clusters.stop.cancel();
@@ -78,6 +83,7 @@ pub async fn run(context: Context, namespace: Option<String>, stop: Cancellation
 
 struct ClusterWatcher {
     context: Context,
+    directory: ClusterDirectory,
     pods: PodCache,
     objects: ObjectWatch,
     stop: CancellationToken,
@@ -126,13 +132,16 @@ impl ClusterWatcher {
         let (sender, receiver) = watch::channel(object);
         let stop = self.stop.child_token();
         let (context, pods, objects) = (self.context.clone(), self.pods.clone(), self.objects.clone());
-        self.tasks.spawn(reconciler::run(context, receiver, pods, objects, stop.clone()));
+        let credentials = Credentials::default();
+        self.directory.add(key.clone(), Brokers::new(credentials.clone(), context.settings.control_port));
+        self.tasks.spawn(reconciler::run(context, receiver, pods, objects, credentials, stop.clone()));
         self.running.insert(key, ClusterTask { uid, object: sender, stop });
     }
 
     fn remove(&mut self, key: &ClusterKey) {
         if let Some(task) = self.running.remove(key) {
             info!(namespace = key.0, cluster = key.1, "cluster deleted; stopping its reconciler");
+            self.directory.remove(key);
             task.stop.cancel();
         }
     }

@@ -46,6 +46,13 @@ default
 - apiGroups: [mainstay.dev]
   resources: [brokergroups/status]
   verbs: [update]
+# It puts finalizers on topics, consumer groups and users.
+- apiGroups: [mainstay.dev]
+  resources: [topics, consumergroups, users]
+  verbs: [get, list, watch, patch]
+- apiGroups: [mainstay.dev]
+  resources: [topics/status, consumergroups/status, users/status]
+  verbs: [update]
 - apiGroups: [""]
   resources: [services]
   verbs: [get, list, watch, create, patch, delete]
@@ -61,8 +68,8 @@ default
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, watch, create, patch, delete]
-# The operator creates Secrets for the internal port and the administrator of each cluster. It reads the Secrets that a
-# cluster names, to refuse invalid ones. Users choose these names, so the rights cannot be limited by name, only by
+# The operator creates Secrets for the internal port and the users of each cluster. It reads the Secrets that a cluster
+# or a user names. Users choose these names, so the rights cannot be limited by name, only by
 # namespace (watchNamespaces). It updates its own certificates, and can neither list nor delete Secrets.
 - apiGroups: [""]
   resources: [secrets]

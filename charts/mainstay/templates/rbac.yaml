@@ -100,7 +100,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [mainstay.dev]
-    resources: [brokerclusters, brokerclusters/scale, brokergroups]
+    resources: [brokerclusters, brokerclusters/scale, brokergroups, topics, consumergroups, users]
     verbs: [get, list, watch]
 ---
 # There are no rights to change BrokerGroups, because only the operator writes them.
@@ -114,7 +114,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [mainstay.dev]
-    resources: [brokerclusters, brokerclusters/scale]
+    resources: [brokerclusters, brokerclusters/scale, topics, consumergroups, users]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}
 {{- end }}

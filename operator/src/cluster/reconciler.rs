@@ -34,7 +34,7 @@ use super::{
 use crate::{
     context::Context,
     events,
-    group::{brokers::Brokers, pods::PodCache},
+    group::{brokers::Brokers, credentials::Credentials, pods::PodCache},
     names,
 };
 
@@ -51,15 +51,18 @@ const FIRST_OBSERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two updates of the status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reconciles the cluster until `stop` is cancelled. `object` always holds its newest version.
+/// Reconciles the cluster until `stop` is cancelled. `object` always holds its newest version. The reconciler keeps
+/// `credentials` up to date.
 pub async fn run(
     context: Context,
     object: watch::Receiver<DynamicObject>,
     pods: PodCache,
     objects: ObjectWatch,
+    credentials: Credentials,
     stop: CancellationToken,
 ) {
     let mut reconciler = ClusterReconciler::new(&context, object, pods, objects, stop.child_token());
+    reconciler.credentials.own = credentials;
     tokio::select! {
         () = reconciler.run() => {}
         () = stop.cancelled() => {}

@@ -36,7 +36,14 @@ pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, Appl
     }
     let Some(AdministratorSecret::Generated(name)) = administrator else { return Ok(None) };
     let Some(found) = api.get_opt(&name).await.map_err(|error| failed(&name, error))? else {
-        create(&api, &plan.identity, &name, "kubernetes.io/basic-auth", credentials()).await?;
+        create(
+            &api,
+            &plan.identity,
+            &name,
+            secrets::BASIC_AUTH,
+            random_credentials(secrets::GENERATED_USERNAME),
+        )
+        .await?;
         return Ok(Some(name));
     };
     check_owner(&plan.identity, "Secret", &name, &found.metadata)?;
@@ -115,9 +122,10 @@ async fn create(
     Ok(())
 }
 
-fn credentials() -> Data {
+/// The data of a Secret of type kubernetes.io/basic-auth, with a new password.
+pub(crate) fn random_credentials(username: &str) -> Data {
     let entry = |key: &str, value: String| (key.to_owned(), ByteString(value.into_bytes()));
-    let username = entry(secrets::USERNAME, secrets::GENERATED_USERNAME.to_owned());
+    let username = entry(secrets::USERNAME, username.to_owned());
     Data::from([username, entry(secrets::PASSWORD, random_token())])
 }
 

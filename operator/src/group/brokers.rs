@@ -46,11 +46,15 @@ impl Brokers {
     }
 
     fn client(&self, member: &str, ip: &str) -> Result<ControlClient<Channel>, CallError> {
+        self.channel(member, ip).map(ControlClient::new)
+    }
+
+    pub(crate) fn channel(&self, member: &str, ip: &str) -> Result<Channel, CallError> {
         let mut channels = self.channels.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let fallback = self.credentials.tokens.current().map_or(Fallback::None, |_| Fallback::Plaintext);
         if let Some((.., channel)) = channels.get(member).filter(|known| known.0 == ip && known.1 == fallback)
         {
-            return Ok(ControlClient::new(channel.clone()));
+            return Ok(channel.clone());
         }
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
         let endpoint = Endpoint::from_shared(format!("http://{host}:{}", self.port))
@@ -61,10 +65,11 @@ impl Brokers {
             .keep_alive_timeout(Duration::from_secs(2))
             .connect_with_connector_lazy(Dialer { certificate, fallback, timeout: CONNECT_TIMEOUT });
         channels.insert(member.to_owned(), (ip.to_owned(), fallback, channel.clone()));
-        Ok(ControlClient::new(channel))
+        Ok(channel)
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
+    /// A request with the operator's tokens.
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         self.credentials.tokens.attach(request.metadata_mut());
         request

@@ -38,9 +38,13 @@ impl Deployment<'_> {
         let object = self.get(&format!("brokercluster/{}", self.name))?;
         let secret = text(&object["status"]["administratorSecret"]);
         ensure!(!secret.is_empty(), "the status names no Secret: {}", object["status"]);
-        let access_key = self.secret_entry(&secret, "username")?;
-        let file = self.world.results().join(format!("{}.administrator", self.namespace));
-        save(&file, &self.secret_entry(&secret, "password")?)?;
+        self.credentials_in(&secret)
+    }
+
+    pub(crate) fn credentials_in(&self, secret: &str) -> Result<Credentials> {
+        let access_key = self.secret_entry(secret, "username")?;
+        let file = self.world.results().join(format!("{}.{secret}", self.namespace));
+        save(&file, &self.secret_entry(secret, "password")?)?;
         Ok(Credentials { access_key, secret_key: file })
     }
 

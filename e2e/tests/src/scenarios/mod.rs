@@ -3,6 +3,7 @@
 mod async_promotion;
 mod bad_specs;
 mod certificates;
+mod declarations;
 mod group_changes;
 mod leader_killed;
 mod maintenance;
@@ -93,6 +94,7 @@ pub fn all() -> &'static [Scenario] {
         repairs::SCENARIO,
         problems::SCENARIO,
         monitoring::SCENARIO,
+        declarations::SCENARIO,
         certificates::LOST,
         maintenance::SCENARIO,
         upgrade::SCENARIO,

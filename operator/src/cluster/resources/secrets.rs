@@ -10,7 +10,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use super::{FieldError, Plan};
 use crate::names;
 
-/// Keys of a Secret of type kubernetes.io/basic-auth.
+/// The type of a Secret with credentials, and its keys.
+pub const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
 pub const USERNAME: &str = "username";
 pub const PASSWORD: &str = "password";
 /// Keys of a Secret of type kubernetes.io/tls.
@@ -102,6 +103,14 @@ fn administrator(data: &Data) -> Result<(), String> {
     if name.is_empty() || name.len() > MAX_NAME_LENGTH || !name.bytes().all(allowed) {
         return Err(format!("{USERNAME} must be 1 to {MAX_NAME_LENGTH} letters, digits or any of . _ @ -"));
     }
+    password(data).map(drop)
+}
+
+/// The secret key in a Secret.
+///
+/// # Errors
+/// When brokers would refuse it.
+pub fn password(data: &Data) -> Result<&str, String> {
     let secret = line(data, PASSWORD)?;
     if !SECRET_LENGTH.contains(&secret.len()) || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
         let (least, most) = (SECRET_LENGTH.start(), SECRET_LENGTH.end());
@@ -109,7 +118,7 @@ fn administrator(data: &Data) -> Result<(), String> {
             "{PASSWORD} must be {least} to {most} printable ASCII characters without spaces"
         ));
     }
-    Ok(())
+    Ok(secret)
 }
 
 fn certificate(data: &Data) -> Result<(), String> {

@@ -1,0 +1,168 @@
+//! Calls the admin API of a cluster's brokers. Any ready broker forwards a call to the leader of the metadata group.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use mainstay_crds::{cluster::MAX_REPLICAS, condition::reason};
+use mainstay_proto::control::{admin_client::AdminClient, *};
+use tonic::{Code, Request, Response, Status, transport::Channel};
+
+use super::{
+    declaration::{CONSUMER_GROUP, Declaration, TOPIC, Target},
+    unavailable,
+};
+use crate::{
+    cluster::{object_watch::ClusterKey, status::Refusal},
+    group::{
+        brokers::Brokers,
+        pods::{self, PodCache},
+    },
+    names,
+};
+
+/// A broker looks for the leader for 5 s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The connections to the brokers of every cluster that is being reconciled. Clones share them.
+#[derive(Clone, Debug)]
+pub struct ClusterDirectory {
+    clusters: Arc<Mutex<BTreeMap<ClusterKey, Arc<Brokers>>>>,
+    pods: PodCache,
+}
+
+impl ClusterDirectory {
+    pub fn new(pods: PodCache) -> Self {
+        Self { clusters: Arc::default(), pods }
+    }
+
+    pub fn add(&self, cluster: ClusterKey, brokers: Brokers) {
+        self.clusters().insert(cluster, Arc::new(brokers));
+    }
+
+    pub fn remove(&self, cluster: &ClusterKey) {
+        self.clusters().remove(cluster);
+    }
+
+    fn clusters(&self) -> MutexGuard<'_, BTreeMap<ClusterKey, Arc<Brokers>>> {
+        self.clusters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn admin(&self, Target { namespace, cluster, .. }: &Target) -> Result<Admin, Refusal> {
+        let brokers = self.clusters().get(&(namespace.clone(), cluster.clone())).cloned();
+        let brokers =
+            brokers.ok_or_else(|| unavailable(format!("this namespace has no BrokerCluster {cluster}")))?;
+        let ready = (0..MAX_REPLICAS.unsigned_abs()).find_map(|ordinal| {
+            let name = names::pod(cluster, 0, ordinal);
+            let pod = self.pods.get(namespace, &name)?;
+            let state = pods::describe(&pod, None);
+            pods::ip(&pod).filter(|_| state.ready && !state.deleting).map(|ip| (name, ip))
+        });
+        let (name, ip) = ready.ok_or_else(|| unavailable(format!("no broker of {cluster}-0 is ready")))?;
+        Ok(Admin { channel: brokers.channel(&name, &ip).map_err(unavailable)?, brokers })
+    }
+}
+
+/// The admin API of one broker.
+pub(super) struct Admin {
+    brokers: Arc<Brokers>,
+    channel: Channel,
+}
+
+impl Admin {
+    /// The version of the metadata that created or last changed it. `None` if the brokers do not have it.
+    pub(super) async fn revision(&self, declaration: &Declaration) -> Result<Option<u64>, Refusal> {
+        let mut client = self.client();
+        Ok(match declaration {
+            Declaration::Topic(Topic { name, .. }) => {
+                let found =
+                    client.describe_topic(self.request(DescribeTopicRequest { name: name.clone() })).await;
+                if_found(found)?.and_then(|found| found.topic).map(|topic| topic.revision)
+            }
+            Declaration::ConsumerGroup(ConsumerGroup { name, .. }) => {
+                let request = self.request(DescribeConsumerGroupRequest { name: name.clone() });
+                let found = client.describe_consumer_group(request).await;
+                if_found(found)?.and_then(|found| found.group).map(|group| group.revision)
+            }
+            Declaration::User(User { name, .. }, _) => {
+                let found =
+                    client.describe_user(self.request(DescribeUserRequest { name: name.clone() })).await;
+                if_found(found)?.and_then(|found| found.user).map(|user| user.revision)
+            }
+        })
+    }
+
+    /// Creates it, or changes a user. The brokers refuse a topic or a consumer group that exists with other settings.
+    pub(super) async fn put(&self, declaration: &Declaration, exists: bool) -> Result<(), Refusal> {
+        let mut client = self.client();
+        let put = match declaration {
+            Declaration::Topic(topic) => client
+                .create_topic(self.request(CreateTopicRequest { topic: Some(topic.clone()) }))
+                .await
+                .map(drop),
+            Declaration::ConsumerGroup(group) => {
+                let create = CreateConsumerGroupRequest { group: Some(group.clone()), by_use: false };
+                client.create_consumer_group(self.request(create)).await.map(drop)
+            }
+            Declaration::User(User { name, rights, .. }, password) if exists => {
+                let secret = Some(password.key.clone());
+                let change = ChangeUserRequest { name: name.clone(), secret, rights: rights.clone() };
+                client.change_user(self.request(change)).await.map(drop)
+            }
+            Declaration::User(user, password) => {
+                let create =
+                    CreateUserRequest { user: Some(user.clone()), secret: Some(password.key.clone()) };
+                client.create_user(self.request(create)).await.map(drop)
+            }
+        };
+        put.map_err(|status| refusal(&status))
+    }
+
+    /// Succeeds if the brokers do not have it, or could not have it under this name.
+    pub(super) async fn delete(&self, kind: &str, name: &str) -> Result<(), Refusal> {
+        let (mut client, name) = (self.client(), name.to_owned());
+        let deleted = match kind {
+            TOPIC => client.delete_topic(self.request(DeleteTopicRequest { name })).await.map(drop),
+            CONSUMER_GROUP => {
+                let delete = DeleteConsumerGroupRequest { name, with_dead_letters: false };
+                client.delete_consumer_group(self.request(delete)).await.map(drop)
+            }
+            _ => client.delete_user(self.request(DeleteUserRequest { name })).await.map(drop),
+        };
+        match deleted {
+            Err(status) if !matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
+                Err(refusal(&status))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn client(&self) -> AdminClient<Channel> {
+        AdminClient::new(self.channel.clone())
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = self.brokers.request(message);
+        request.set_timeout(CALL_TIMEOUT);
+        request
+    }
+}
+
+fn if_found<T>(answer: Result<Response<T>, Status>) -> Result<Option<T>, Refusal> {
+    match answer {
+        Ok(found) => Ok(Some(found.into_inner())),
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        Err(status) => Err(refusal(&status)),
+    }
+}
+
+fn refusal(status: &Status) -> Refusal {
+    match status.code() {
+        Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition => {
+            Refusal { reason: reason::REFUSED_BY_BROKER, message: status.message().to_owned() }
+        }
+        _ => unavailable(status.message()),
+    }
+}

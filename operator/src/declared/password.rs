@@ -1,0 +1,72 @@
+//! The secret key of a `User`, from a Secret that its spec names or that the operator generates.
+//!
+//! Invariant: the operator never overwrites a Secret, and no key gets into a log line or a status.
+
+use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kube::{
+    Api, Client, Resource, ResourceExt,
+    api::PostParams,
+    core::{ApiResource, DynamicObject},
+};
+use mainstay_crds::condition::reason;
+use mainstay_proto::control::UserSecret;
+
+use super::{declaration::Target, unavailable};
+use crate::cluster::{resources::secrets, secrets::random_credentials, status::Refusal};
+
+pub(super) struct Password {
+    pub(super) key: UserSecret,
+    /// The name of the Secret, and its version.
+    pub(super) secret: String,
+    pub(super) version: String,
+}
+
+impl Password {
+    pub(super) async fn read(client: &Client, target: &Target, name: String) -> Result<Self, Refusal> {
+        let api: Api<Secret> = Api::namespaced(client.clone(), &target.namespace);
+        let found = api.get_opt(&name).await.map_err(unavailable)?;
+        Self::of(&found.ok_or_else(|| unusable(secrets::missing("spec.secretName", &name).to_string()))?)
+    }
+
+    /// Reads the user's own Secret, or creates it. Kubernetes deletes it with the `User`.
+    pub(super) async fn generate(
+        client: &Client,
+        target: &Target,
+        resource: &ApiResource,
+        user: &DynamicObject,
+    ) -> Result<Self, Refusal> {
+        let api: Api<Secret> = Api::namespaced(client.clone(), &target.namespace);
+        let name = format!("{}-credentials", user.name_any());
+        if let Some(found) = api.get_opt(&name).await.map_err(unavailable)? {
+            let is_own =
+                found.owner_references().iter().any(|owner| Some(&owner.uid) == user.metadata.uid.as_ref());
+            let message =
+                format!("Secret {name} belongs to something else; to use it, name it in spec.secretName");
+            return if is_own {
+                Self::of(&found)
+            } else {
+                Err(Refusal { reason: reason::NAME_TAKEN, message })
+            };
+        }
+        let owner_references = user.owner_ref(resource).map(|owner| vec![owner]);
+        let secret = Secret {
+            metadata: ObjectMeta { name: Some(name), owner_references, ..ObjectMeta::default() },
+            data: Some(random_credentials(&target.name)),
+            type_: Some(secrets::BASIC_AUTH.to_owned()),
+            ..Secret::default()
+        };
+        Self::of(&api.create(&PostParams::default(), &secret).await.map_err(unavailable)?)
+    }
+
+    fn of(secret: &Secret) -> Result<Self, Refusal> {
+        let (name, data) = (secret.name_any(), secret.data.clone().unwrap_or_default());
+        let text =
+            secrets::password(&data).map_err(|problem| unusable(format!("Secret {name}: {problem}")))?;
+        let key = UserSecret { text: text.to_owned() };
+        Ok(Self { key, secret: name, version: secret.resource_version().unwrap_or_default() })
+    }
+}
+
+fn unusable(message: String) -> Refusal {
+    Refusal { reason: reason::SECRET_UNUSABLE, message }
+}
