@@ -1,7 +1,6 @@
 //! `spec.pod` and `spec.scheduling`: additions to the pods of the brokers, and where they may run.
 //!
-//! Parts of a pod are passed on as they are written. The API server checks them when the operator applies them, so
-//! they follow its version and not ours.
+//! Parts of a pod are passed on as they are written. Kubernetes checks them, so they follow its version and not ours.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::cargo::cargo;
 use crate::cluster::Location;
-use crate::registry;
+use crate::{e2e, registry};
 
 /// Packages that get an image. The binary and the image have the name of the package.
 pub(crate) const IMAGE_PACKAGES: [&str; 2] = ["mainstay-broker", "mainstay-operator"];
@@ -37,7 +37,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for (_, archive) in programs.images()? {
         println!("{}", archive.display());
     }
-    if let Some(values) = arguments.target.push(&programs)? {
+    let values = e2e::repository().join(".run/images/values.yaml");
+    if arguments.target.push(&programs, &values)? {
         println!(
             "\nTo install them:\n  helm upgrade --install mainstay charts/mainstay --namespace mainstay-system \
              --create-namespace --values {}",

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -27,10 +27,10 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Returns the file with the values for the chart, or `None` if no registry is named.
-    pub(crate) fn push(&self, programs: &Programs) -> Result<Option<PathBuf>> {
+    /// Writes the values for the chart to `file`. Does nothing and returns false if no registry is named.
+    pub(crate) fn push(&self, programs: &Programs, file: &Path) -> Result<bool> {
         let Some(registry) = self.registry.as_deref().map(|name| name.trim_end_matches('/')) else {
-            return Ok(None);
+            return Ok(false);
         };
         mainstay_clusters::ensure_skopeo()?;
         let tag = &self.tag;
@@ -50,9 +50,9 @@ impl Target {
             image("mainstay-operator"),
             image("mainstay-broker")
         );
-        let path = mainstay_clusters::work_folder().join("images/values.yaml");
-        fs::write(&path, values).with_context(|| format!("write {}", path.display()))?;
-        Ok(Some(path))
+        file.parent().map(fs::create_dir_all).transpose()?;
+        fs::write(file, values).with_context(|| format!("write {}", file.display()))?;
+        Ok(true)
     }
 }
 
@@ -71,20 +71,18 @@ pub(crate) fn try_locally(programs: &Programs) -> Result<()> {
     let tried = wait_until("the registry to listen", Duration::from_secs(30), || {
         Ok(TcpStream::connect(address).err().map(|error| error.to_string()))
     })
-    .and_then(|_| push_and_inspect(programs, format!("{address}/team")));
+    .and_then(|_| push_and_inspect(programs, format!("{address}/team"), &folder.path().join("values.yaml")));
     server.kill()?;
     server.wait()?;
     tried
 }
 
-fn push_and_inspect(programs: &Programs, registry: String) -> Result<()> {
+fn push_and_inspect(programs: &Programs, registry: String, values: &Path) -> Result<()> {
     let target = Target { registry: Some(registry), tag: "1.0".to_owned(), insecure: true };
-    let values = target.push(programs)?.context("nothing was pushed")?;
+    target.push(programs, values)?;
     let mut helm = Command::new(mainstay_clusters::helm()?);
     helm.current_dir(e2e::repository()).args(["template", "mainstay", "charts/mainstay", "--values"]);
-    let rendered = output(helm.arg(&values))?;
-    // Users must not install from a registry that is gone.
-    fs::remove_file(values)?;
+    let rendered = output(helm.arg(values))?;
     for name in IMAGE_PACKAGES {
         let image = rendered.split('"').find(|text| text.ends_with(&format!("/team/{name}:1.0")));
         let image = format!("docker://{}", image.with_context(|| format!("the chart does not name {name}"))?);

@@ -39,7 +39,7 @@ pub use consumers::candidates::{Candidate, Candidates};
 pub use consumers::cursor::MAX_UNACKED;
 pub use consumers::filter_results::FilterResults;
 pub use consumers::group::{ConsumerGroup, DeliveryOrder, StartPosition};
-pub use consumers::lag::Lag;
+pub use consumers::lag::{Lag, Subscriber};
 pub use consumers::retry::{
     DEFAULT_MAX_ATTEMPTS, MAX_RETRY_DELAY_MS, MAX_RETRY_DELAYS, RetryPolicy, RetryPolicyError,
 };

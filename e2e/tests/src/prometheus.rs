@@ -1,7 +1,7 @@
 //! A real Prometheus in the network of the cluster, configured from the objects that the chart renders.
 //!
-//! The Prometheus Operator does not run here. This module translates a `PodMonitor` as it would, with its selector,
-//! its port and its relabelings.
+//! The Prometheus Operator does not run here, and Debian's Prometheus cannot ask Kubernetes for pods. So this module
+//! finds the pods of a `PodMonitor` once, by its selector and its port. Prometheus applies its relabelings.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use mainstay_clusters::{output, wait_until};
 use serde_json::{Value, json};
 
 use crate::deployment::text;
-use crate::world::{SYSTEM, World};
+use crate::world::World;
 
 /// A running Prometheus. It is killed when it is dropped.
 pub(crate) struct Prometheus<'w> {
@@ -92,9 +92,8 @@ fn write_config(world: &World, namespace: &str, chart: &[Value], folder: &Path) 
     let of_kind = |kind: &'static str| chart.iter().filter(move |object| object["kind"] == kind);
     let rules = of_kind("PrometheusRule").next().context("the chart has no PrometheusRule")?;
     fs::write(folder.join("rules.json"), rules["spec"].to_string())?;
-    // The operator may list pods.
-    let token = world.cluster().kubectl(&["--namespace", SYSTEM, "create", "token", "mainstay"])?;
-    let jobs: Vec<_> = of_kind("PodMonitor").map(|monitor| job(monitor, namespace, token.trim())).collect();
+    let jobs =
+        of_kind("PodMonitor").map(|monitor| job(world, monitor, namespace)).collect::<Result<Vec<_>>>()?;
     let config = json!({
         "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
         "rule_files": ["rules.json"],
@@ -106,31 +105,37 @@ fn write_config(world: &World, namespace: &str, chart: &[Value], folder: &Path) 
 }
 
 /// A monitor for any namespace gets only `namespace`, because other scenarios run beside this one.
-fn job(monitor: &Value, namespace: &str, token: &str) -> Value {
+fn job(world: &World, monitor: &Value, namespace: &str) -> Result<Value> {
     let (spec, endpoint) = (&monitor["spec"], &monitor["spec"]["podMetricsEndpoints"][0]);
     let is_everywhere = spec["namespaceSelector"]["any"] == true;
-    let namespace = if is_everywhere { json!(namespace) } else { monitor["metadata"]["namespace"].clone() };
+    let namespace =
+        if is_everywhere { namespace.to_owned() } else { text(&monitor["metadata"]["namespace"]) };
     let labels = spec["selector"]["matchLabels"].as_object().into_iter().flatten();
-    let labels: Vec<_> = labels.map(|(name, value)| format!("{name}={}", text(value))).collect();
-    let copy = |from: Value, to: &Value| json!({ "source_labels": from, "target_label": to });
-    let port = "__meta_kubernetes_pod_container_port_name";
-    let mut relabelings = vec![
-        json!({ "action": "keep", "source_labels": [port], "regex": endpoint["port"] }),
-        copy(json!(["__meta_kubernetes_namespace"]), &json!("namespace")),
-        copy(json!(["__meta_kubernetes_pod_name"]), &json!("pod")),
-    ];
-    let own = endpoint["relabelings"].as_array().into_iter().flatten();
-    relabelings.extend(own.map(|rule| copy(rule["sourceLabels"].clone(), &rule["targetLabel"])));
-    json!({
-        "job_name": monitor["metadata"]["name"],
-        "relabel_configs": relabelings,
-        "kubernetes_sd_configs": [{
-            "role": "pod",
-            "api_server": "https://kubernetes.default.svc.cluster.local",
-            "authorization": { "credentials": token },
-            "tls_config": { "insecure_skip_verify": true },
-            "namespaces": { "names": [namespace] },
-            "selectors": [{ "role": "pod", "label": labels.join(",") }],
-        }],
-    })
+    let selector =
+        labels.map(|(name, value)| format!("{name}={}", text(value))).collect::<Vec<_>>().join(",");
+    let list = ["get", "pods", "--namespace", &namespace, "--selector", &selector, "--output=json"];
+    let pods: Value = world.cluster().kubectl(&list)?.parse()?;
+    let targets: Vec<_> = items(&pods["items"]).filter_map(|pod| target(pod, &endpoint["port"])).collect();
+    let relabel =
+        |rule: &Value| json!({ "source_labels": rule["sourceLabels"], "target_label": rule["targetLabel"] });
+    let relabelings: Vec<_> = items(&endpoint["relabelings"]).map(relabel).collect();
+    Ok(
+        json!({ "job_name": monitor["metadata"]["name"], "static_configs": targets, "relabel_configs": relabelings }),
+    )
+}
+
+/// The pod with the labels that discovery gives it, if it has a port of this name.
+fn target(pod: &Value, port_name: &Value) -> Option<Value> {
+    let mut ports = items(&pod["spec"]["containers"]).flat_map(|container| items(&container["ports"]));
+    let port = &ports.find(|port| port["name"] == *port_name)?["containerPort"];
+    let mut labels = json!({ "namespace": pod["metadata"]["namespace"], "pod": pod["metadata"]["name"] });
+    for (name, value) in pod["metadata"]["labels"].as_object()? {
+        let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        labels[format!("__meta_kubernetes_pod_label_{name}")] = value.clone();
+    }
+    Some(json!({ "targets": [format!("{}:{port}", pod["status"]["podIP"].as_str()?)], "labels": labels }))
+}
+
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }

@@ -11,7 +11,7 @@ use mainstay_proto::control::{admin_client::AdminClient, *};
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use super::{
-    declaration::{CONSUMER_GROUP, Declaration, TOPIC, Target},
+    declaration::{CONSUMER_GROUP, Declaration, TOPIC, Target, USER},
     unavailable,
 };
 use crate::{
@@ -132,10 +132,10 @@ impl Admin {
             _ => client.delete_user(self.request(DeleteUserRequest { name })).await.map(drop),
         };
         match deleted {
-            Err(status) if !matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
-                Err(refusal(&status))
-            }
-            _ => Ok(()),
+            Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(()),
+            // This is the administrator, whom no object can have changed.
+            Err(status) if status.code() == Code::FailedPrecondition && kind == USER => Ok(()),
+            deleted => deleted.map_err(|status| refusal(&status)),
         }
     }
 

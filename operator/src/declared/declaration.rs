@@ -17,6 +17,7 @@ use crate::cluster::status::Refusal;
 
 pub(super) const TOPIC: &str = "Topic";
 pub(super) const CONSUMER_GROUP: &str = "ConsumerGroup";
+pub(super) const USER: &str = "User";
 
 /// The fields that all three kinds have.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Reconciles `Topic`s, `ConsumerGroup`s and `User`s with the brokers of their cluster.
 //!
-//! Invariants: the operator deletes nothing in the brokers unless an object with the policy `Delete` is deleted. Of
-//! several objects for one name, only the oldest acts. Nothing is written while brokers and spec agree.
+//! Invariants: the operator deletes nothing in the brokers unless an object with the policy `Delete` is deleted, and no
+//! topic for an object that was never in force. Of several objects for one name, only the oldest acts.
+//! Nothing is written while brokers and spec agree.
 
 mod admin;
 mod declaration;
@@ -31,7 +32,7 @@ use serde_json::json;
 use tracing::{info, warn};
 
 pub use self::admin::ClusterDirectory;
-use self::declaration::{Declaration, Target};
+use self::declaration::{Declaration, Target, USER};
 use crate::{
     cluster::status::Refusal,
     context::Context,
@@ -102,10 +103,15 @@ impl Reconciler {
                 Ok(()) => return self.set_finalizer(object, false).await,
                 refused => refused,
             }
-        } else if has_finalizer != target.is_deleted_with_object {
+        } else if has_finalizer != target.is_deleted_with_object && (has_finalizer || self.is_for_users()) {
             return self.set_finalizer(object, target.is_deleted_with_object).await;
         } else {
-            self.apply(object, &target, &recorded, &mut status).await
+            match self.apply(object, &target, &recorded, &mut status).await {
+                Ok(()) if target.is_deleted_with_object && !has_finalizer => {
+                    return self.set_finalizer(object, true).await;
+                }
+                applied => applied,
+            }
         };
         let ready = match &outcome {
             Ok(()) => {
@@ -134,8 +140,7 @@ impl Reconciler {
         recorded: &DeclaredStatus,
         status: &mut DeclaredStatus,
     ) -> Result<(), Refusal> {
-        let age = |object: &DynamicObject| (object.creation_timestamp(), object.name_any());
-        if let Some(owner) = self.rivals(object, target).into_iter().find(|rival| age(rival) < age(object)) {
+        if let Some(owner) = self.rivals(object, target).into_iter().find(|rival| is_older(rival, object)) {
             let message =
                 format!("{} {} declares '{}' already", self.resource.kind, owner.name_any(), target.name);
             return Err(Refusal { reason: reason::NAME_TAKEN, message });
@@ -169,14 +174,26 @@ impl Reconciler {
         target: &Target,
         has_finalizer: bool,
     ) -> Result<(), Refusal> {
-        if !has_finalizer || !target.is_deleted_with_object || !self.rivals(object, target).is_empty() {
+        // A younger object may not be able to replace the key of a user, so the user goes and is created again.
+        let keeps_it = |rival: &Arc<DynamicObject>| !self.is_for_users() || is_older(rival, object);
+        if !has_finalizer
+            || !target.is_deleted_with_object
+            || self.rivals(object, target).iter().any(keeps_it)
+        {
             return Ok(());
         }
         // The cache may be outdated, and a deletion cannot be taken back.
         let (api, name) = (self.api(object), object.name_any());
         let current = api.get_opt(&name).await.map_err(unavailable)?;
         let is_wanted = |now: &DynamicObject| now.uid() == object.uid() && Target::of(now) == *target;
-        if !current.as_ref().is_some_and(is_wanted) || !self.has_cluster(target).await? {
+        if !current.as_ref().is_some_and(is_wanted) {
+            return Ok(());
+        }
+        if !self.has_cluster(target).await? {
+            warn!(
+                kind = self.resource.kind,
+                name, "not deleted in the brokers, because their cluster is gone"
+            );
             return Ok(());
         }
         self.clusters.admin(target)?.delete(&self.resource.kind, &target.name).await?;
@@ -187,6 +204,12 @@ impl Reconciler {
             "deleted in the brokers"
         );
         Ok(())
+    }
+
+    /// In doubt, a user loses its access, while messages are kept. So a user has its finalizer from the start, and
+    /// the others only once they were in force.
+    fn is_for_users(&self) -> bool {
+        self.resource.kind == USER
     }
 
     /// The other objects that declare the same name, unless they are being deleted.
@@ -226,6 +249,10 @@ impl Reconciler {
             &self.resource,
         )
     }
+}
+
+fn is_older(one: &DynamicObject, other: &DynamicObject) -> bool {
+    (one.creation_timestamp(), &one.metadata.name) < (other.creation_timestamp(), &other.metadata.name)
 }
 
 /// The watch delivers the newer version of an object, which is reconciled then.

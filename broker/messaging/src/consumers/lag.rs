@@ -30,9 +30,25 @@ impl Lag {
     }
 }
 
+/// A consumer group and a topic that it has received from or was reset on.
+#[derive(Debug, Clone, Copy)]
+pub struct Subscriber<'a> {
+    pub group: &'a GroupName,
+    pub topic: &'a TopicName,
+    cursors: &'a [Cursor],
+    queues: &'a [QueueIndex],
+}
+
+impl Subscriber<'_> {
+    /// The cost grows with the queues, and with the message groups that are in flight.
+    pub fn lag(&self) -> Lag {
+        self.cursors.iter().zip(self.queues).fold(Lag::default(), Lag::add)
+    }
+}
+
 impl State {
-    /// The lag of every consumer group in every topic that it has received from or was reset on, in no order.
-    pub fn lags(&self) -> impl Iterator<Item = (GroupName, TopicName, Lag)> {
+    /// All subscribers, in no order.
+    pub fn subscribers(&self) -> impl Iterator<Item = Subscriber<'_>> {
         let names: foldhash::HashMap<_, _> =
             self.groups.iter().map(|(name, state)| (state.group.revision, name)).collect();
         let subscriptions = self
@@ -40,13 +56,8 @@ impl State {
             .values()
             .flat_map(|topic| topic.subscriptions.iter().map(move |entry| (topic, entry)));
         subscriptions.filter_map(move |(topic, (group, subscription))| {
-            let lag = subscription.cursors().iter().zip(&topic.queues).fold(Lag::default(), Lag::add);
-            Some((GroupName::clone(names.get(group)?), topic.topic.name.clone(), lag))
+            let (group, cursors) = (*names.get(group)?, subscription.cursors());
+            Some(Subscriber { group, topic: &topic.topic.name, cursors, queues: &topic.queues })
         })
-    }
-
-    /// The number of items of [`Self::lags`].
-    pub fn subscription_count(&self) -> usize {
-        self.topics.values().map(|topic| topic.subscriptions.len()).sum()
     }
 }

@@ -23,7 +23,7 @@ use tracing::Instrument;
 use super::batches::{BatchReader, Batches};
 use super::clock::Clock;
 use super::pending_poll::PendingPoll;
-use crate::memory::{CallShares, Reservation, field_bytes};
+use crate::memory::{CallShares, Reservation, unusual_field_bytes};
 use crate::metrics::Traffic;
 use crate::spans;
 
@@ -184,7 +184,7 @@ impl GroupHandle {
     }
 
     /// Reads messages in the order of `records` until they take `bytes` of memory, and stops before the first
-    /// body that is larger than `largest` bytes. Small messages do not keep their batch in memory. `adapt` may
+    /// one that is larger than `largest` bytes. Small messages do not keep their batch in memory. `adapt` may
     /// change a message and says how many bytes it counts as.
     pub async fn load_within(
         &self,
@@ -204,11 +204,13 @@ impl GroupHandle {
             for record in &records[loaded.len()..][..run] {
                 let mut stored =
                     batches.of(*record).and_then(|batch| Ok((read_message(batch, *record)?, batch)));
-                let length = stored.as_mut().map_or(0, |(stored, _)| adapt(&mut stored.publish));
+                let length = stored.as_mut().map_or(0, |(StoredMessage { publish, .. }, _)| {
+                    adapt(publish) + unusual_field_bytes(publish)
+                });
                 if length > largest {
                     return loaded;
                 }
-                size += length + stored.as_ref().map_or(0, |(stored, _)| field_bytes(&stored.publish));
+                size += length;
                 loaded.push(stored.map(|(stored, batch)| detach_body(stored, batch)));
                 if size >= bytes {
                     break;

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::answers::{AnswerReservation, AnswerShares};
-pub(crate) use self::decoded::{FIELD_OVERHEAD, field_bytes};
+pub(crate) use self::decoded::{FIELD_OVERHEAD, unusual_field_bytes};
 pub(crate) use self::default_budget::default_budget;
 pub(crate) use self::requests::MemoryLimitLayer;
 

@@ -123,14 +123,19 @@ impl Tables {
         }
     }
 
-    /// A classic consumer's failed message counts for the topic that its producer had sent it to.
+    /// A classic consumer's failed message counts for the topic that its producer had sent it to. The consumer names that
+    /// topic, so only one that the group has got messages from is believed.
     fn count_sent_back(&mut self, copy: &Publish) {
-        let Ok(topic) = copy.original_topic().parse() else { return };
-        if let Some(group) = copy.topic.retry_group() {
-            self.consume(&group, &topic, |consumption| consumption.retries += 1);
-        } else if let Some(group) = copy.topic.dead_letter_group() {
-            self.consume(&group, &topic, |consumption| consumption.dead_letters += 1);
-        }
+        let retried_by = copy.topic.retry_group();
+        let is_retry = retried_by.is_some();
+        let Some(group) = retried_by.or_else(|| copy.topic.dead_letter_group()) else { return };
+        let named = copy.original_topic().parse().ok();
+        let known =
+            named.filter(|topic: &TopicName| self.consumed.contains_key(&(group.clone(), topic.clone())));
+        self.consume(&group, known.as_ref().unwrap_or(&copy.topic), |consumption| {
+            consumption.retries += u64::from(is_retry);
+            consumption.dead_letters += u64::from(!is_retry);
+        });
     }
 
     fn consume(&mut self, group: &GroupName, topic: &TopicName, change: impl FnOnce(&mut Consumption)) {

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use mainstay_messaging::{GroupName, Lag, TopicName};
+use mainstay_messaging::{GroupName, Lag, Subscriber, TopicName};
 use mainstay_record::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -24,18 +24,19 @@ pub(super) struct TrafficReport {
 
 impl TrafficReport {
     pub(super) async fn read(group: &GroupHandle) -> Self {
-        let reading = group.query_at(|state, now| {
-            (state.lags().take(MAX_SERIES).collect::<Vec<_>>(), state.subscription_count(), now)
+        let is_serving = group.view().serving;
+        let reading = group.query_at(move |state, now| {
+            let mut subscribers = state.subscribers();
+            let read =
+                |one: Subscriber<'_>| (one.group.clone(), one.topic.clone(), is_serving.then(|| one.lag()));
+            (subscribers.by_ref().take(MAX_SERIES).map(read).collect::<Vec<_>>(), subscribers.count(), now)
         });
-        let (mut lags, subscriptions, now) = reading.await.unwrap_or((Vec::new(), 0, Timestamp(0)));
+        let (lags, omitted, now) = reading.await.unwrap_or((Vec::new(), 0, Timestamp(0)));
         let metadata = group.metadata();
         let tables = group.traffic().current(&metadata, lags.iter().map(|(group, topic, _)| (group, topic)));
         let topics = metadata.topics.iter().filter(|topic| !topic.name.is_derived()).count();
-        if !group.view().serving {
-            lags.clear();
-        }
-        let omitted = topics.saturating_sub(MAX_SERIES) + subscriptions.saturating_sub(MAX_SERIES);
-        Self { tables, lags, now, omitted }
+        let lags = lags.into_iter().filter_map(|(group, topic, lag)| Some((group, topic, lag?))).collect();
+        Self { tables, lags, now, omitted: omitted + topics.saturating_sub(MAX_SERIES) }
     }
 
     fn encode_producers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -26,7 +26,7 @@ pub(super) const COPIES_PER_MESSAGE: usize = 2;
 struct PartSize {
     /// The part ends after this many bytes of messages.
     bytes: usize,
-    /// Size in bytes of the largest body in the part.
+    /// Size in bytes of the largest message in the part.
     largest: usize,
 }
 

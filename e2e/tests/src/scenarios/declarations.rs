@@ -50,7 +50,7 @@ fn run(world: &World) -> Result<()> {
 
 fn refuse_changes(deployment: &Deployment<'_>) -> Result<()> {
     patch(deployment, "topic/payments", r#"{"queues": 5}"#)?;
-    wait_reason(deployment, "topic/payments", "RefusedByBroker", "exists with type normal and 4 queues")?;
+    wait_reason(deployment, "topic/payments", "RefusedByBroker", "exists with type NORMAL and 4 queues")?;
     patch(deployment, "topic/payments", r#"{"queues": 4}"#)?;
     wait_reason(deployment, "topic/payments", "AsExpected", "")?;
     let renamed =
@@ -80,6 +80,10 @@ fn delete_objects(deployment: &Deployment<'_>) -> Result<()> {
     ensure!(has("topic", "payments")? && has("group", "billing")?, "the policy Retain has deleted something");
     ensure!(!has("user", "shop")?, "a deleted user still has access");
 
+    apply(deployment, "Topic", "payments", "{cluster: orders, queues: 5, deletionPolicy: Delete}")?;
+    wait_reason(deployment, "topic/payments", "RefusedByBroker", "")?;
+    deployment.kubectl(&["delete", "topic/payments", "--timeout=60s"])?;
+    ensure!(has("topic", "payments")?, "an object that was never in force has deleted the topic");
     apply(deployment, "Topic", "payments", "{cluster: orders, queues: 4, deletionPolicy: Delete}")?;
     wait_reason(deployment, "topic/payments", "AsExpected", "")?;
     deployment.kubectl(&["delete", "topic/payments", "--timeout=60s"])?;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
 use crate::deployment::{Deployment, text};
 use crate::log::log;
-use crate::prometheus::{Prometheus, read_objects};
+use crate::prometheus::{Prometheus, items, read_objects};
 use crate::traffic::{Traffic, TrafficOptions};
 use crate::world::{SYSTEM, World};
 
@@ -99,7 +99,6 @@ fn raise_dead_letter_alert(deployment: &Deployment<'_>, prometheus: &Prometheus<
 /// The queries of the dashboard and of the example for KEDA, the recorded metrics, and the metrics that alerts read.
 fn shipped_queries(deployment: &Deployment<'_>, chart: &[Value]) -> Result<Vec<(String, String)>> {
     let (world, namespace) = (deployment.world(), deployment.namespace());
-    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
     let of_kind = |kind| chart.iter().find(|object| object["kind"] == kind).context(kind);
     let dashboard: Value = text(&of_kind("ConfigMap")?["data"]["mainstay.json"]).parse()?;
     let mut queries = Vec::new();
@@ -113,7 +112,7 @@ fn shipped_queries(deployment: &Deployment<'_>, chart: &[Value]) -> Result<Vec<(
         }
     }
     let rules = items(&of_kind("PrometheusRule")?["spec"]["groups"]);
-    for rule in rules.iter().flat_map(|group| items(&group["rules"])) {
+    for rule in rules.flat_map(|group| items(&group["rules"])) {
         queries.extend(rule["record"].as_str().map(|name| ("recorded".to_owned(), name.to_owned())));
         let (alert, expression) = (text(&rule["alert"]), text(&rule["expr"]));
         let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -98,6 +98,7 @@ async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
 async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
     let (server, mut client) = start().await;
     let mut offset = log_offset(&client.ok(send("a", "")).await);
+    client.ok(pull("t", 0)).await;
     assert_eq!(client.call(send_back(offset, 1).with("originMsgId", "other")).await.code, SYSTEM_ERROR);
     client.begin(Frame { language: Language::GO, ..send_back(1 << 60, 1) }).await;
     for (topic, times) in [("%RETRY%g", 1), ("%DLQ%g", 2)] {

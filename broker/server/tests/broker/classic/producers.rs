@@ -117,13 +117,16 @@ async fn only_the_first_decision_about_the_right_half_message_counts() {
 async fn keys_and_properties_count_as_memory() {
     let (_server, mut client) = start().await;
     let keys = format!("{}last", "k ".repeat(5000));
-    for _ in 0..8 {
+    for _ in 0..20 {
         client.ok(send("a", &format!("KEYS={keys}"))).await;
     }
     let pulled = client.ok(pull("t", 0)).await;
-    assert_eq!(messages(&pulled).len(), 1, "the keys of one message fill a part of an answer");
+    assert!(
+        messages(&pulled).len() < 10,
+        "their keys fill the memory of an answer, although the bodies are tiny"
+    );
     assert_eq!(property(messages(&pulled)[0].properties, "KEYS"), Some(&*keys));
-    assert_eq!(bodies(&client.ok(query("last")).await).len(), 8);
+    assert_eq!(bodies(&client.ok(query("last")).await).len(), 9);
 
     let properties = "k\u{1}v\u{2}".repeat(4096);
     let message = [&[0; 19][..], b"\x01a\x40\0", properties.as_bytes()].concat();

@@ -76,7 +76,7 @@ impl ClassicApi {
             let (loaded, _memory) = self.load(request, &records, Codecs::CLASSIC).await?;
             for (StoredMessage { publish, .. }, at) in loaded.iter().zip(messages.iter().rev()) {
                 offsets.end = at.offset.0;
-                let mut keys = publish.keys.iter().flat_map(|keys| keys.split(' '));
+                let mut keys = publish.keys.iter().flat_map(|keys| keys.split(' ').chain([&**keys]));
                 if wanted > 0 && (publish.message_id == key || keys.any(|other| other == key)) {
                     writer.push(publish, Some(&queue), *at);
                     wanted -= 1;
