@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use mainstay_proto::control::admin_client::AdminClient;
+use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::dialer::{Dialer, Fallback};
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_proto::signature;
@@ -42,13 +43,35 @@ pub(crate) struct Target {
     /// File with the secret key of this user.
     #[arg(long, global = true, env = "MAINSTAY_SECRET_KEY_FILE")]
     secret_key_file: Option<PathBuf>,
+    #[arg(skip)]
+    discovered: Discovered,
+}
+
+/// Credentials from the Secrets of a cluster. Those in the options come first.
+#[derive(Clone, Default)]
+pub(crate) struct Discovered {
+    pub(crate) certificate: Option<CertificateFiles>,
+    pub(crate) token: Option<String>,
+    pub(crate) user: Option<Credentials>,
+}
+
+impl fmt::Debug for Discovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Discovered").finish_non_exhaustive()
+    }
 }
 
 /// The user whose key signs the calls on the client port.
 #[derive(Clone)]
-struct Credentials {
+pub(crate) struct Credentials {
     access_key: String,
     secret_key: String,
+}
+
+impl Credentials {
+    pub(crate) fn new(access_key: &str, secret_key: &str) -> Self {
+        Self { access_key: access_key.trim().to_owned(), secret_key: secret_key.trim().to_owned() }
+    }
 }
 
 impl fmt::Debug for Credentials {
@@ -86,24 +109,46 @@ pub(crate) type Admin = AdminClient<InterceptedService<Channel, Headers>>;
 pub(crate) type Messaging = MessagingServiceClient<InterceptedService<Channel, Headers>>;
 
 impl Target {
+    /// Uses these addresses of the client port and of the internal port from now on.
+    pub(crate) fn redirect(&mut self, [client, internal]: [String; 2], discovered: Discovered) {
+        (self.endpoint, self.admin_endpoint, self.discovered) = (client, Some(internal), discovered);
+    }
+
     pub(crate) async fn admin(&self) -> anyhow::Result<Admin> {
+        self.internal_port().await.map(AdminClient::new)
+    }
+
+    pub(crate) async fn control(
+        &self,
+    ) -> anyhow::Result<ControlClient<InterceptedService<Channel, Headers>>> {
+        self.internal_port().await.map(ControlClient::new)
+    }
+
+    async fn internal_port(&self) -> anyhow::Result<InterceptedService<Channel, Headers>> {
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(path)
+                .with_context(|| format!("cannot read --secret-file {}", path.display()))
+        };
         let mut headers = Vec::new();
-        if let Some(path) = &self.secret_file {
-            let secret = std::fs::read_to_string(path)
-                .with_context(|| format!("cannot read --secret-file {}", path.display()))?;
-            let value = format!("Bearer {}", secret.trim());
+        if let Some(token) =
+            self.secret_file.as_ref().map(read).transpose()?.or_else(|| self.discovered.token.clone())
+        {
+            let value = format!("Bearer {}", token.trim());
             headers.push(("authorization", value.parse().context("--secret-file is not printable text")?));
         }
         let (name, address) = self.admin_address()?;
         let channel = connect(name, &address, self.certificate()?).await?;
-        Ok(AdminClient::with_interceptor(channel, Headers { fixed: headers, credentials: None }))
+        Ok(InterceptedService::new(channel, Headers { fixed: headers, credentials: None }))
     }
 
     fn certificate(&self) -> anyhow::Result<CurrentCertificate> {
-        let Some(folder) = &self.tls_dir else { return Ok(CurrentCertificate::default()) };
-        let certificate =
-            CertificateFiles::read(folder).and_then(|files| PeerCertificate::new(files, SystemTime::now()));
-        Ok(CurrentCertificate::new(certificate.context("--tls-dir")?))
+        let (files, source) = match (&self.tls_dir, &self.discovered.certificate) {
+            (Some(folder), _) => (CertificateFiles::read(folder), "--tls-dir"),
+            (None, Some(files)) => (Ok(files.clone()), "the cluster's certificate"),
+            (None, None) => return Ok(CurrentCertificate::default()),
+        };
+        let certificate = files.and_then(|files| PeerCertificate::new(files, SystemTime::now()));
+        Ok(CurrentCertificate::new(certificate.context(source)?))
     }
 
     /// The address, and how error messages call it.
@@ -120,12 +165,12 @@ impl Target {
     fn credentials(&self) -> anyhow::Result<Option<Credentials>> {
         let (access_key, path) = match (&self.access_key, &self.secret_key_file) {
             (Some(access_key), Some(path)) => (access_key, path),
-            (None, None) => return Ok(None),
+            (None, None) => return Ok(self.discovered.user.clone()),
             _ => bail!("--access-key and --secret-key-file must be given together"),
         };
         let secret = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read --secret-key-file {}", path.display()))?;
-        Ok(Some(Credentials { access_key: access_key.clone(), secret_key: secret.trim().to_owned() }))
+        Ok(Some(Credentials::new(access_key, &secret)))
     }
 
     pub(crate) async fn messaging(&self) -> anyhow::Result<Messaging> {

@@ -2,12 +2,13 @@
 //!
 //! Messages go through the client port of any broker, as those of the official clients do. `log` reads and repairs the
 //! files of a stopped broker. All other commands use the internal port. A command that fails says why on standard error
-//! and exits with 1.
+//! and exits with 1. Under the name `kubectl-mainstay`, the program finds its cluster on Kubernetes by itself.
 
 mod cluster;
 mod connect;
 mod dead_letters;
 mod groups;
+mod kubernetes;
 mod log;
 mod members;
 mod messages;
@@ -24,6 +25,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::connect::Target;
+use crate::kubernetes::{Kubernetes, KubernetesCommand};
 use crate::output::Format;
 
 #[derive(Debug, Parser)]
@@ -35,6 +37,8 @@ use crate::output::Format;
 struct Cli {
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    kubernetes: Kubernetes,
     /// Format of the results.
     #[arg(long, short, global = true, value_enum, default_value_t = Format::Table, help_heading = "Output")]
     output: Format,
@@ -44,6 +48,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Kubernetes(KubernetesCommand),
     /// Create, list, describe and delete topics.
     #[command(subcommand)]
     Topic(topics::TopicCommand),
@@ -92,8 +98,12 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli) -> anyhow::Result<()> {
+async fn run(mut cli: Cli) -> anyhow::Result<()> {
+    let needs_broker = !matches!(cli.command, Command::Kubernetes(_) | Command::Log(_));
+    let is_forwarded = needs_broker && cli.kubernetes.is_chosen();
+    let _forward = is_forwarded.then(|| cli.kubernetes.find()?.connect(&mut cli.target)).transpose()?;
     match cli.command {
+        Command::Kubernetes(command) => cli.kubernetes.run(command, cli.target, cli.output).await,
         Command::Topic(command) => topics::run(command, &cli.target, cli.output).await,
         Command::Group(command) => groups::run(command, &cli.target, cli.output).await,
         Command::User(command) => users::run(command, &cli.target, cli.output).await,

@@ -10,6 +10,7 @@ mod maintenance;
 mod mode_changes;
 mod monitoring;
 mod operator_down;
+mod plugin;
 mod problems;
 mod repairs;
 mod rolling_restart;
@@ -93,6 +94,7 @@ pub fn all() -> &'static [Scenario] {
         certificates::SCENARIO,
         repairs::SCENARIO,
         problems::SCENARIO,
+        plugin::SCENARIO,
         monitoring::SCENARIO,
         declarations::SCENARIO,
         certificates::LOST,

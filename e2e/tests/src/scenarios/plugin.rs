@@ -1,0 +1,110 @@
+//! kubectl finds `kubectl mainstay`, which finds cluster, port and credentials by itself while messages flow.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mainstay_checker::Options;
+use mainstay_clusters::{output, wait_until};
+
+use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
+use crate::changes::CHANGE_TIMEOUT;
+use crate::deployment::Deployment;
+use crate::traffic::{Traffic, TrafficOptions};
+use crate::world::World;
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "plugin",
+    description: "Async, three replicas: kubectl mainstay shows, sends, promotes, reports and restarts",
+    scope: Scope::Namespace,
+    run,
+};
+
+const SPEC: &str = "  replication: {mode: Async}
+  auth: {enabled: true}
+  pod: {env: [{name: API_KEY, value: not-for-reports}]}
+";
+
+struct Plugin<'a> {
+    deployment: &'a Deployment<'a>,
+    /// The only folder in `PATH`, with kubectl and the plugin.
+    folder: PathBuf,
+}
+
+impl<'a> Plugin<'a> {
+    fn install(deployment: &'a Deployment<'a>) -> Result<Self> {
+        let world = deployment.world();
+        let folder = world.results().join(format!("{}.bin", deployment.namespace()));
+        let _ = fs::remove_dir_all(&folder);
+        fs::create_dir(&folder)?;
+        std::os::unix::fs::symlink(world.cli(), folder.join("kubectl-mainstay"))?;
+        std::os::unix::fs::symlink(world.cluster().kubectl_program(), folder.join("kubectl"))?;
+        Ok(Self { deployment, folder })
+    }
+
+    fn run(&self, line: &str) -> Result<String> {
+        let mut kubectl = self.deployment.world().cluster().kubectl_command();
+        kubectl.env("PATH", &self.folder).current_dir(&self.folder).arg("mainstay").args(line.split(' '));
+        output(kubectl.args(["-n", self.deployment.namespace()]))
+    }
+}
+
+fn run(world: &World) -> Result<()> {
+    let spec = manifest(&format!("{THREE_REPLICAS}{SPEC}"));
+    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &spec, ROLLOUT)?;
+    let plugin = Plugin::install(&deployment)?;
+    for line in ["topic create orders", "topic create notes", "message send notes hello"] {
+        plugin.run(line)?;
+    }
+    ensure!(plugin.run("message receive notes --group readers")?.contains("hello"), "the message is missing");
+    let options = TrafficOptions {
+        rate: Some(20),
+        user: Some(deployment.administrator()?),
+        ..TrafficOptions::default()
+    };
+    let mut traffic = Traffic::start(&deployment, &options)?;
+    traffic.wait_acknowledged(20, ROLLOUT)?;
+
+    promote(&plugin)?;
+    check_report(&plugin)?;
+    let before = deployment.processes()?;
+    plugin.run("restart")?;
+    wait_until("all brokers to restart", CHANGE_TIMEOUT, || {
+        Ok((!deployment.processes()?.is_disjoint(&before)).then(|| "some have not".into()))
+    })?;
+    deployment.wait_ready(CHANGE_TIMEOUT)?;
+    ensure_clean(&traffic.finish(&Options::default())?.0, 100)?;
+    deployment.remove()
+}
+
+fn promote(plugin: &Plugin<'_>) -> Result<()> {
+    let brokers = plugin.deployment.brokers()?;
+    let follower =
+        &brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?.member;
+    plugin.run(&format!("promote {follower}"))?;
+    let mut status = String::new();
+    wait_until("the status to show the new leader", Duration::from_secs(30), || {
+        status = plugin.run("status")?;
+        let leads = |line: &str| line.starts_with(follower) && line.contains("Leader");
+        Ok((!status.lines().any(leads)).then(|| status.clone()))
+    })?;
+    println!("$ kubectl mainstay status\n{status}");
+    Ok(())
+}
+
+fn check_report(plugin: &Plugin<'_>) -> Result<()> {
+    plugin.run("report")?;
+    let mut report = String::new();
+    for file in fs::read_dir(plugin.folder.join("mainstay-report"))? {
+        report += &fs::read_to_string(file?.path())?;
+    }
+    for expected in ["API_KEY", "\"kind\": \"BrokerGroup\"", "LeaderElected", "starting a reconciler"] {
+        ensure!(report.contains(expected), "the report lacks {expected}");
+    }
+    let password = plugin.deployment.secret_entry("orders-admin", "password")?;
+    for secret in ["not-for-reports", "PRIVATE KEY", &password] {
+        ensure!(!report.contains(secret), "the report contains {secret}");
+    }
+    Ok(())
+}
