@@ -152,9 +152,9 @@ fn a_full_disk_does_not_stop_the_log() {
         assert!(Instant::now() < deadline, "the full disk was not noticed");
         std::thread::yield_now();
     }
-    // The active segment still has room for some batches.
+    // The active segment has room for exactly these batches, so none of the later ones can become durable.
     let mut model = LogModel::new();
-    log.append(model.write_many(epoch(1), 3, 10_000));
+    log.append(model.write_many(epoch(1), 6, 10_000));
     events.wait_durable(model.last());
     let acknowledged = model.last();
     log.append(model.write_many(epoch(1), 8, 10_000));
