@@ -175,6 +175,67 @@ spec:
                   rule: "!has(self.secretName) || self.secretName.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')"
                 - message: internal.secretName is for internal.authentication MutualTls only
                   rule: "!has(self.secretName) || !has(self.authentication) || self.authentication == 'MutualTls'"
+              pod:
+                default: {}
+                description: >-
+                  Labels, annotations, pull secrets, service account, security context, volumes
+                  and environment of the pods.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations besides those of the operator.
+                    type: object
+                  containerSecurityContext:
+                    description: Replaces the security context of the broker's container.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  env:
+                    description: Further environment variables, as in a container.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                  imagePullSecrets:
+                    description: "Secrets for pulling the image, as in a pod: `[{name: SECRET}]`."
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                  labels:
+                    additionalProperties:
+                      type: string
+                    description: Labels besides those of the operator.
+                    type: object
+                  securityContext:
+                    description: >-
+                      Replaces the security context of the pod. Brokers need an `fsGroup` to read
+                      their files; OpenShift adds one to `{}`.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  serviceAccountName:
+                    description: >-
+                      An existing service account. Its token is not mounted, because brokers do not
+                      call Kubernetes.
+                    nullable: true
+                    type: string
+                  volumeMounts:
+                    description: Where the broker's container mounts them.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                  volumes:
+                    description: Further volumes, as in a pod.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                type: object
               replicas:
                 default: 3
                 description: Brokers in each group, which is the number of copies of every message.
@@ -228,9 +289,21 @@ spec:
                     type: object
                 type: object
               scheduling:
-                default: {}
+                default:
+                  antiAffinity: Preferred
                 description: Where brokers may run.
                 properties:
+                  antiAffinity:
+                    default: Preferred
+                    description: "Whether two members of a group may share a node: Preferred or Required."
+                    enum:
+                    - Preferred
+                    - Required
+                    type: string
+                  nodeAffinity:
+                    description: Node affinity, as in a pod.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -278,6 +351,19 @@ spec:
                             the value should be empty, otherwise just a regular string.
                           type: string
                       type: object
+                    type: array
+                  topologyKey:
+                    description: "The label of nodes that `antiAffinity` compares, e.g. topology.kubernetes.io/zone. Absent: the host name."
+                    nullable: true
+                    type: string
+                  topologySpreadConstraints:
+                    description: >-
+                      Replace the preferred spread over zones. A constraint without a `labelSelector`
+                      spreads each broker group.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
                     type: array
                 type: object
               storage:

@@ -1,0 +1,161 @@
+# Generated from the crate mainstay-crds; do not edit.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: topics.mainstay.dev
+spec:
+  group: mainstay.dev
+  names:
+    categories:
+    - mainstay
+    kind: Topic
+    plural: topics
+    singular: topic
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.cluster
+      name: Cluster
+      type: string
+    - jsonPath: .spec.type
+      name: Type
+      type: string
+    - jsonPath: .spec.queues
+      name: Queues
+      type: integer
+    - jsonPath: .status.conditions[0].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[0].reason
+      name: Reason
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: A topic of a broker cluster.
+        properties:
+          spec:
+            description: A topic of a broker cluster.
+            properties:
+              cluster:
+                description: The `BrokerCluster`, in the same namespace.
+                maxLength: 40
+                minLength: 1
+                type: string
+              deletionPolicy:
+                default: Retain
+                description: With Delete, deleting this object deletes the topic and all its messages.
+                enum:
+                - Retain
+                - Delete
+                type: string
+              name:
+                description: The name for clients, if it is not that of this object.
+                maxLength: 127
+                minLength: 1
+                type: string
+              queues:
+                default: 8
+                description: Queues in all broker groups together. The brokers refuse a change.
+                format: int32
+                maximum: 1024.0
+                minimum: 1.0
+                type: integer
+              type:
+                default: Normal
+                description: >-
+                  The messages that it takes. Classic clients need Mixed. The brokers refuse a
+                  change.
+                enum:
+                - Normal
+                - Fifo
+                - Delay
+                - Transaction
+                - Priority
+                - Mixed
+                type: string
+            required:
+            - cluster
+            type: object
+            x-kubernetes-validations:
+            - message: "cluster and name cannot change: create another object"
+              rule: >-
+                self.cluster == oldSelf.cluster && has(self.name) == has(oldSelf.name) &&
+                (!has(self.name) || self.name == oldSelf.name)
+          status:
+            description: Whether the brokers have what the spec declares. The operator writes it.
+            nullable: true
+            properties:
+              conditions:
+                default: []
+                description: Ready.
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+              observedGeneration:
+                description: Generation of the spec that this status describes.
+                format: int64
+                nullable: true
+                type: integer
+              revision:
+                description: >-
+                  Changes when somebody changes the brokers' version, or a user's Secret. Absent
+                  while the spec is not in force.
+                nullable: true
+                type: string
+              secretName:
+                description: "Of a user: the Secret with its credentials."
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: Topic
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}

@@ -1,0 +1,168 @@
+# Generated from the crate mainstay-crds; do not edit.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: consumergroups.mainstay.dev
+spec:
+  group: mainstay.dev
+  names:
+    categories:
+    - mainstay
+    kind: ConsumerGroup
+    plural: consumergroups
+    singular: consumergroup
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.cluster
+      name: Cluster
+      type: string
+    - jsonPath: .spec.order
+      name: Order
+      type: string
+    - jsonPath: .status.conditions[0].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[0].reason
+      name: Reason
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: A consumer group of a broker cluster.
+        properties:
+          spec:
+            description: >-
+              A consumer group of a broker cluster. The brokers refuse a change of its
+              settings.
+            properties:
+              cluster:
+                description: The `BrokerCluster`, in the same namespace.
+                maxLength: 40
+                minLength: 1
+                type: string
+              deletionPolicy:
+                default: Retain
+                description: >-
+                  With Delete, deleting this object deletes the group and its progress, once it
+                  has no dead letters.
+                enum:
+                - Retain
+                - Delete
+                type: string
+              maxAttempts:
+                default: 17
+                description: Deliveries of a message before it becomes a dead letter.
+                format: int32
+                minimum: 1.0
+                type: integer
+              name:
+                description: The name for clients, if it is not that of this object.
+                maxLength: 120
+                minLength: 1
+                type: string
+              order:
+                default: Concurrent
+                description: Concurrent or Fifo.
+                enum:
+                - Concurrent
+                - Fifo
+                type: string
+              retryDelays:
+                description: "Delays before the second, third, ... delivery, e.g. [1s, 5s, 10m]. The last one repeats. Absent: up to 2 h."
+                items:
+                  type: string
+                maxItems: 128
+                type: array
+              start:
+                default: Earliest
+                description: "Where it begins in a topic that it has not read yet: Earliest or Latest."
+                enum:
+                - Earliest
+                - Latest
+                type: string
+            required:
+            - cluster
+            type: object
+            x-kubernetes-validations:
+            - message: "cluster and name cannot change: create another object"
+              rule: >-
+                self.cluster == oldSelf.cluster && has(self.name) == has(oldSelf.name) &&
+                (!has(self.name) || self.name == oldSelf.name)
+          status:
+            description: Whether the brokers have what the spec declares. The operator writes it.
+            nullable: true
+            properties:
+              conditions:
+                default: []
+                description: Ready.
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+              observedGeneration:
+                description: Generation of the spec that this status describes.
+                format: int64
+                nullable: true
+                type: integer
+              revision:
+                description: >-
+                  Changes when somebody changes the brokers' version, or a user's Secret. Absent
+                  while the spec is not in force.
+                nullable: true
+                type: string
+              secretName:
+                description: "Of a user: the Secret with its credentials."
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: ConsumerGroup
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
