@@ -105,7 +105,7 @@ impl ControlService {
         response.commit_index = view.commit.0;
         response.write_quorum = view.membership.write_quorum() as u32;
         response.membership_version = view.membership.version();
-        response.changing = view.change.is_some() || view.membership.is_joint();
+        response.changing = view.changing;
         response.lease_remaining_ms = u64::try_from(view.lease_remaining.as_millis()).unwrap_or(u64::MAX);
         response.members = view
             .members

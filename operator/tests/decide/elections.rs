@@ -38,6 +38,23 @@ fn the_first_leader_is_elected_when_enough_replicas_have_started() {
 }
 
 #[test]
+fn a_last_voter_that_has_lost_its_membership_in_a_crash_gets_an_order() {
+    let (mut observed, memory) = converged(SYNC, 3);
+    let mut shrunk = observed.clone();
+    let report = shrunk.members[0].report.as_mut().expect("answers");
+    (report.voters, report.write_quorum, report.changing) = (vec![report.node], 1, true);
+    report.membership_version += 2;
+    let memory = decide(&shrunk, &memory, at(1_000)).memory;
+
+    for report in observed.members.iter_mut().filter_map(|member| member.report.as_mut()) {
+        (report.role, report.leader, report.serving) = (Role::Follower, None, false);
+        (report.voters, report.write_quorum, report.changing) = (Vec::new(), 1, true);
+        report.membership_version += 1;
+    }
+    assert_eq!(orders(&decide(&observed, &memory, at(2_000))).len(), 1);
+}
+
+#[test]
 fn raft_groups_elect_by_themselves() {
     let (mut observed, memory) = converged(Mode::Raft, 3);
     stop(&mut observed, 0);

@@ -94,6 +94,14 @@ impl Core {
         Ok(())
     }
 
+    pub(crate) fn is_changing(&self) -> bool {
+        let State::Leader(leader) = &self.state else { return self.membership().is_joint() };
+        // A new leader does not know yet what is committed.
+        let is_uncommitted =
+            self.commit >= leader.first && (leader.next_membership.is_some() || !self.membership_committed());
+        leader.change.is_some() || self.membership().is_joint() || is_uncommitted
+    }
+
     fn membership_committed(&self) -> bool {
         self.memberships.in_log_at().is_some_and(|at| at <= self.commit)
     }

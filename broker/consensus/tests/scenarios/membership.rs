@@ -63,6 +63,23 @@ fn a_group_grows_from_one_to_three() {
 }
 
 #[test]
+fn a_change_is_in_progress_until_the_final_membership_is_committed() {
+    let (mut rig, leader) = group(SYNC, 3);
+    assert!(!rig.view(leader).changing);
+    rig.persists = false;
+    change(&mut rig, Mode::Sync { min_in_sync: 1 }, &[leader]).unwrap();
+    let joint = rig.view(leader).last;
+    for raw in 1..=3 {
+        rig.step(raw, Event::Persisted { last: joint }).unwrap();
+    }
+    assert_eq!(voters_of(&rig, leader), Some((vec![leader], 3)));
+    assert!(rig.view(leader).changing, "a crash would bring the old voters back");
+    let last = rig.view(leader).last;
+    rig.step(leader, Event::Persisted { last }).unwrap();
+    assert!(!rig.view(leader).changing);
+}
+
+#[test]
 fn a_member_is_replaced_in_one_change_and_stops() {
     for mode in [Mode::Raft, SYNC, Mode::Async] {
         let (mut rig, leader) = group(mode, 3);

@@ -216,7 +216,7 @@ fn report(status: &Status, group: &GroupView, tails: &[QuarantineFile]) -> opera
         write_quorum: view.map_or(0, |view| view.membership.write_quorum()),
         voters: members(MemberKind::Voter),
         learners: members(MemberKind::Learner),
-        changing: view.is_some_and(|view| view.change.is_some() || view.membership.is_joint()),
+        changing: view.is_some_and(|view| view.changing),
         quarantined: tails.iter().map(tail).collect(),
         problem: group.problem.clone(),
         clock_ms: status.at.0.as_millis() as u64,

@@ -40,8 +40,16 @@ impl Voters {
         let reports = observed.reports().map(|(_, report)| report).filter(|report| report.role.is_voter());
         let newest = reports.max_by_key(|report| report.membership_version);
         let is_newest = |known: &Self| newest.is_none_or(|newest| newest.membership_version <= known.version);
-        let voters = known.filter(is_newest).unwrap_or_else(|| Self::unknown(observed, newest));
+        let known = known.filter(is_newest).filter(|known| !known.is_lost(observed));
+        let voters = known.unwrap_or_else(|| Self::unknown(observed, newest));
         Self { replication: voters.without_leader(newest), ..voters }
+    }
+
+    /// Whether a single voter has lost this membership in a crash. It then needs the old voters and an order again.
+    fn is_lost(&self, observed: &Observed) -> bool {
+        let is_behind =
+            |report: &Report| self.nodes == [report.node] && report.membership_version < self.version;
+        observed.reports().any(|(_, report)| report.role.is_voter() && is_behind(report))
     }
 
     /// The mode that decides about elections. A leader that was lost may have changed it without the others.
