@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use mainstay_messaging::{Delivery, GroupName, ReceiptHandle, TopicName};
+use mainstay_messaging::{Delivery, DeliveryOrder, GroupName, ReceiptHandle, TopicName};
 use mainstay_proto::rocketmq::{Message, Resource};
 use mainstay_record::RecordId;
 use prost::Message as _;
@@ -75,6 +75,7 @@ pub(super) struct MessageLoader {
     pub(super) group: GroupHandle,
     pub(super) answers: AnswerShares,
     pub(super) consumer_group: GroupName,
+    pub(super) order: DeliveryOrder,
     pub(super) topic: TopicName,
     /// The topic as the client named it.
     pub(super) topic_resource: Resource,
@@ -92,7 +93,7 @@ pub(super) struct LoadedPart {
     pub(super) messages: Vec<(ReceiptHandle, Message)>,
     /// Deliveries whose messages cannot be read from the log.
     pub(super) unreadable: Vec<ReceiptHandle>,
-    /// Deliveries whose messages were not loaded for lack of memory.
+    /// Deliveries whose messages were not loaded for lack of memory, or must wait for an unreadable one.
     pub(super) unloaded: Vec<ReceiptHandle>,
     /// Deliveries that are left for the next parts.
     pub(super) remaining: VecDeque<Delivery>,
@@ -157,9 +158,9 @@ impl MessageLoader {
 
     fn convert(&self, mut deliveries: VecDeque<Delivery>, (loaded, mut reservation): Loaded) -> LoadedPart {
         let (mut messages, mut unreadable, mut bytes) = (Vec::with_capacity(loaded.len()), Vec::new(), 0);
-        let remaining = deliveries.split_off(loaded.len().min(deliveries.len()));
-        let mut volume = Volume::default();
-        for (delivery, loaded) in deliveries.into_iter().zip(loaded) {
+        let (mut volume, mut unloaded) = (Volume::default(), Vec::new());
+        for loaded in loaded {
+            let Some(delivery) = deliveries.pop_front() else { break };
             match loaded {
                 Ok(stored) if matches_delivery(&stored, &delivery, &self.topic) => {
                     volume.add(&stored.publish);
@@ -181,14 +182,18 @@ impl MessageLoader {
                 Err(error) => error!(%error, "cannot read a delivered message from the log"),
             }
             unreadable.push(delivery.handle);
+            if self.order == DeliveryOrder::Fifo {
+                // Any later message may be in the same message group, and would overtake this one.
+                unloaded.extend(deliveries.drain(..).map(|delivery| delivery.handle));
+            }
         }
         self.group.traffic().delivered(&self.consumer_group, &self.topic, volume);
         reservation.shrink(COPIES_PER_MESSAGE * bytes);
         LoadedPart {
             messages,
             unreadable,
-            unloaded: Vec::new(),
-            remaining,
+            unloaded,
+            remaining: deliveries,
             bytes,
             reservations: vec![reservation],
         }

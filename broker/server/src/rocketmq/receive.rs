@@ -184,8 +184,8 @@ impl ClientApi {
         let filter = self.inner.filters.parse(request.filter_expression.as_ref())?;
         let lookup_end = lookup_end(poll_end);
         let topic = self.inner.catalog.topic(topic_resource, lookup_end).await?;
-        let group = self.inner.catalog.group(request.group.as_ref(), &topic, lookup_end).await?.name;
-        let topic = topic.name;
+        let group = self.inner.catalog.group(request.group.as_ref(), &topic, lookup_end).await?;
+        let (group, order, topic) = (group.name, group.order, topic.name);
         self.inner.classic.receivers.note(&group, poll_end);
         let receive = Receive {
             group: group.clone(),
@@ -210,6 +210,7 @@ impl ClientApi {
             group: self.inner.group.clone(),
             answers: self.inner.budget.answers.clone(),
             consumer_group: group.clone(),
+            order,
             topic,
             topic_resource: topic_resource.cloned().unwrap_or_default(),
             visibility_timeout,

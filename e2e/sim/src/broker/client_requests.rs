@@ -6,7 +6,9 @@ use std::time::Duration;
 use mainstay_consensus::Moment;
 use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::Expression;
-use mainstay_messaging::{Command, Delivery, Filter, GroupName, Outcome, Publish, QueueOffset, Receive};
+use mainstay_messaging::{
+    Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, Publish, QueueOffset, Receive,
+};
 use mainstay_record::RecordId;
 use mainstay_replica::{
     Clock, Input as ReplicaInput, Poll, PropertyFilter, Proposal, ProposeError, ReceiveError, read_message,
@@ -28,21 +30,21 @@ type PendingDeliveries = Receiver<Result<Vec<Delivery>, ReceiveError>>;
 #[derive(Debug, Default)]
 pub(super) struct ClientRequests {
     proposals: Vec<(RequestId, PendingOutcomes)>,
-    polls: Vec<(RequestId, PendingDeliveries)>,
+    polls: Vec<((RequestId, GroupName), PendingDeliveries)>,
 }
 
 /// Removes and returns the answered requests. The answer is `None` if the replica has dropped the request.
-fn answered<T>(waiting: &mut Vec<(RequestId, Receiver<T>)>) -> Vec<(RequestId, Option<T>)> {
+fn answered<R: Clone, T>(waiting: &mut Vec<(R, Receiver<T>)>) -> Vec<(R, Option<T>)> {
     let mut answered = Vec::new();
     waiting.retain_mut(|(request, answer)| match answer.try_recv() {
         Ok(answer) => {
-            answered.push((*request, Some(answer)));
+            answered.push((request.clone(), Some(answer)));
             false
         }
         Err(TryRecvError::Empty) => true,
         // The client sees the same as after a crash of the broker.
         Err(TryRecvError::Closed) => {
-            answered.push((*request, None));
+            answered.push((request.clone(), None));
             false
         }
     });
@@ -65,7 +67,7 @@ impl Broker {
                 if context.plan.sql_filters { take_sql_filter(&mut receive, context.plan) } else { None };
             let (reply, answer) = oneshot::channel();
             let deadline = self.host.instant() + Duration::from_micros(wait);
-            self.client_requests.polls.push((id, answer));
+            self.client_requests.polls.push(((id, receive.group.clone()), answer));
             self.send(ReplicaInput::Receive(Poll { receive, property_filter, deadline, reply }));
         } else {
             let answer = self.propose(command, TIMEOUT);
@@ -119,13 +121,13 @@ impl Broker {
             };
             context.effects.push(Effect::Reply { request, reply });
         }
-        for (request, answer) in answered(&mut self.client_requests.polls) {
+        for ((request, group), answer) in answered(&mut self.client_requests.polls) {
             let reply = match answer {
                 Some(Ok(deliveries)) => {
                     if !deliveries.is_empty() {
                         self.note_answer(context);
                     }
-                    self.load(&deliveries, context)
+                    self.load(&group, &deliveries, context)
                 }
                 Some(Err(ReceiveError::Refused(why))) => Reply::Done(Outcome::Refused(why)),
                 Some(Err(ReceiveError::Propose(error))) => refusal(&error, context),
@@ -144,8 +146,9 @@ impl Broker {
         }
     }
 
-    /// Reads the messages of deliveries. Unreadable ones are delivered again, by another leader if there is one.
-    fn load(&self, deliveries: &[Delivery], context: &mut Context<'_>) -> Reply {
+    /// Reads the messages of deliveries. Unreadable ones are delivered again, by another leader if there is one. As
+    /// in a real broker, an answer for a FIFO consumer group ends at the first of them.
+    fn load(&self, group: &GroupName, deliveries: &[Delivery], context: &mut Context<'_>) -> Reply {
         let (mut messages, mut is_damaged) = (Vec::new(), false);
         for delivery in deliveries {
             context.oracle.delivered(context.node, delivery.record.index);
@@ -153,6 +156,10 @@ impl Broker {
                 messages.push(ReceivedMessage { delivery: *delivery, message });
             } else {
                 is_damaged |= delivery.record.index >= self.reader.log.first();
+                let metadata = self.reader.metadata.load();
+                if metadata.group(group.as_str()).is_some_and(|group| group.order == DeliveryOrder::Fifo) {
+                    break;
+                }
             }
         }
         let unreadable = deliveries.len() - messages.len();

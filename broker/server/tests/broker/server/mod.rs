@@ -118,6 +118,17 @@ impl Server {
         self.addresses.internal
     }
 
+    /// Changes the first byte of `text` in the first segment of the log.
+    pub(crate) fn damage(&self, text: &str) {
+        let files = std::fs::read_dir(self.config.data.join("log")).unwrap().map(|file| file.unwrap().path());
+        let segment =
+            files.filter(|path| path.extension().is_some_and(|ending| ending == "seg")).min().unwrap();
+        let bytes = std::fs::read(&segment).unwrap();
+        let at = bytes.windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap();
+        let file = std::fs::OpenOptions::new().write(true).open(segment).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &[!bytes[at]], at as u64).unwrap();
+    }
+
     pub(crate) async fn metrics(&self) -> String {
         metrics::scrape(self.addresses.http).await
     }

@@ -110,3 +110,15 @@ async fn messages_with_higher_priority_are_delivered_first() {
     assert_eq!(system(&got[1]).message_type, MessageType::Priority as i32);
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_message_overtakes_one_that_cannot_be_read() {
+    let server = server::start_with(|config| config.storage.cache_bytes = 0).await;
+    server.create_topic_of(TopicKind::Fifo, "t", 1).await;
+    let client = server.client();
+    for id in ["created", "invoiced", "shipped"] {
+        client.send_ok(vec![fifo_message("t", id, "order")]).await;
+    }
+    server.damage("invoiced");
+    assert_eq!(in_order(&client.receive(polling("g", "t", LONG)).await.messages), ["created"]);
+}
