@@ -17,7 +17,7 @@ use crate::metrics::LogMetrics;
 use crate::options::Flush;
 use crate::preallocation::{Space, SpaceStatus};
 use crate::recovery::LogBase;
-use crate::view::{Command, Ending, Generation, Next, View, WhileFull, take_prefix_truncation};
+use crate::view::{Command, Ending, Generation, Next, View, WhileFull, last_kept, take_prefix_truncation};
 
 /// Reported by the writer, in log order. An event may name a batch that a later truncation has removed in the meantime,
 /// so receivers must compare the epoch.
@@ -272,8 +272,11 @@ impl Writer {
         self.commands.reverse();
         // Truncations that were queued after a reset concern the log after that reset.
         let through = own.or_else(|| if has_reset { None } else { self.view.take_prefix_truncation() });
-        through.map_or(Ok(()), |through| self.truncate_prefix(core, through))?;
-        Ok(through.is_some())
+        let Some(through) = through else { return Ok(false) };
+        // Behind a waiting truncation, the files still hold the old tail, which may have to go into quarantine.
+        let limits = [last_kept(&self.commands), self.view.last_kept()];
+        self.truncate_prefix(core, limits.into_iter().flatten().fold(through, LogIndex::min))?;
+        Ok(true)
     }
 
     /// Waits briefly for disk space. Reports what was written so far, because the receiver may free space as a

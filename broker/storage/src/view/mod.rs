@@ -4,20 +4,21 @@
 //! truncation is requested. Batches that are not written yet are always in memory; older ones as long as they fit. The
 //! lock is held for memory operations only.
 
+mod command;
 mod read_cache;
 mod state;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use mainstay_record::{Batch, LogIndex, LogPosition, TailFate};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+pub(crate) use self::command::{Command, last_kept, take_prefix_truncation};
 use self::read_cache::ReadCache;
 use self::state::State;
-use crate::error::{LogError, ReadError, RepairError};
+use crate::error::{LogError, ReadError};
 use crate::extent::Extent;
 use crate::index::{Reader, SegmentInfo};
 use crate::recovery::LogBase;
@@ -28,24 +29,6 @@ use crate::truncation::QuarantineFile;
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the writer retries while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A command for the writer. Commands are executed in order.
-#[derive(Debug)]
-pub(crate) enum Command {
-    Append(Vec<Batch>),
-    Truncate(LogIndex, TailFate),
-    TruncatePrefix(LogIndex),
-    /// Lets the log start after the base. Before that, copies the batches after the index into quarantine files.
-    Reset(Box<LogBase>, Option<LogIndex>),
-    SetComplete(Sender<()>),
-    Repair(Batch, Sender<Result<(), RepairError>>),
-}
-
-impl Command {
-    pub(crate) const fn is_reset(&self) -> bool {
-        matches!(self, Self::Reset(..))
-    }
-}
 
 /// How the log ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,15 +58,6 @@ pub(crate) enum WhileFull {
     TryAgain,
     Ended,
     Failed(Arc<LogError>),
-}
-
-/// Takes the first truncation of the prefix out of some commands, unless a reset comes before it.
-pub(crate) fn take_prefix_truncation(commands: &mut Vec<Command>) -> Option<LogIndex> {
-    let decides = |command: &Command| matches!(command, Command::TruncatePrefix(_) | Command::Reset(..));
-    let at = commands.iter().position(decides)?;
-    let Command::TruncatePrefix(through) = commands[at] else { return None };
-    commands.remove(at);
-    Some(through)
 }
 
 /// Counts truncations and resets. So an event about a removed batch is not mistaken for one about the batch that
@@ -377,6 +351,11 @@ impl View {
     /// Takes the first queued truncation of the prefix before its turn, unless a reset comes before it.
     pub(crate) fn take_prefix_truncation(&self) -> Option<LogIndex> {
         take_prefix_truncation(&mut self.state.lock().queue)
+    }
+
+    /// The last batch that survives all queued truncations of the tail.
+    pub(crate) fn last_kept(&self) -> Option<LogIndex> {
+        last_kept(&self.state.lock().queue)
     }
 
     /// Drops queued commands for which `keeps` returns false.

@@ -134,7 +134,9 @@ fn a_tail_that_does_not_fit_into_quarantine_is_truncated_once_there_is_space() {
     fs.set_capacity(Some(fs.used() + 30_000));
     log.truncate(LogIndex(4), TailFate::Quarantine);
     model.truncate(4);
-    log.append(model.write_many(epoch(2), 1, 100));
+    log.append(model.write_many(epoch(2), 6, 100));
+    // This means the new batches, and must not delete the old ones with the same indexes.
+    log.truncate_prefix(LogIndex(9));
     let deadline = Instant::now() + Duration::from_secs(20);
     while log.metrics().busy_for.is_none_or(|busy| busy < Duration::from_millis(50)) {
         assert!(Instant::now() < deadline, "it does not wait for space: {:?}", log.failure());
@@ -146,6 +148,7 @@ fn a_tail_that_does_not_fit_into_quarantine_is_truncated_once_there_is_space() {
     let files = log.quarantined();
     assert_eq!(files.len(), 1);
     assert_eq!(files[0].load(&fs).unwrap(), tail);
+    model.truncate_prefix(log.first().0 - 1);
     assert_eq!(read_all(&log), model.batches);
 }
 

@@ -1,0 +1,42 @@
+//! Commands for the writer. They run in order, except that a truncation of the prefix may overtake those that wait for
+//! disk space.
+
+use std::sync::mpsc::Sender;
+
+use mainstay_record::{Batch, LogIndex, TailFate};
+
+use crate::error::RepairError;
+use crate::recovery::LogBase;
+
+/// A command for the writer.
+#[derive(Debug)]
+pub(crate) enum Command {
+    Append(Vec<Batch>),
+    Truncate(LogIndex, TailFate),
+    TruncatePrefix(LogIndex),
+    /// Lets the log start after the base. Before that, copies the batches after the index into quarantine files.
+    Reset(Box<LogBase>, Option<LogIndex>),
+    SetComplete(Sender<()>),
+    Repair(Batch, Sender<Result<(), RepairError>>),
+}
+
+impl Command {
+    pub(crate) const fn is_reset(&self) -> bool {
+        matches!(self, Self::Reset(..))
+    }
+}
+
+/// Takes the first truncation of the prefix out of some commands, unless a reset comes before it.
+pub(crate) fn take_prefix_truncation(commands: &mut Vec<Command>) -> Option<LogIndex> {
+    let decides = |command: &Command| matches!(command, Command::TruncatePrefix(_) | Command::Reset(..));
+    let at = commands.iter().position(decides)?;
+    let Command::TruncatePrefix(through) = commands[at] else { return None };
+    commands.remove(at);
+    Some(through)
+}
+
+/// The last batch that survives all truncations of the tail among some commands. `None` if there are none.
+pub(crate) fn last_kept(commands: &[Command]) -> Option<LogIndex> {
+    let keep = |command: &Command| if let Command::Truncate(keep, _) = command { Some(*keep) } else { None };
+    commands.iter().filter_map(keep).min()
+}
