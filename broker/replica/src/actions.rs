@@ -5,6 +5,7 @@ use std::time::Instant;
 use mainstay_consensus::{Action, Append, AppendHeader, Event, Membership, Message, TailFate};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Batch, BatchBuilder, BatchKind, LogIndex, LogPosition, NodeId};
+use mainstay_storage::LogBase;
 use mainstay_storage::{ReadError, StateError};
 
 use super::replica::{Replica, Tail};
@@ -79,6 +80,12 @@ impl Replica {
 
     fn truncate(&mut self, keep: LogIndex, fate: TailFate) -> Result<(), String> {
         let fate = if planted(Fault::LeaveTailUnsaved) { TailFate::Discard } else { fate };
+        if keep < self.retention.released_through && self.view.membership.can_lose_commits() {
+            tracing::warn!(group = %self.identity.group, %keep,
+                "log truncated below the start that retention has set; resetting it and requesting a snapshot");
+            let quarantine_after = (fate != TailFate::Discard).then_some(keep);
+            return self.reset_log_and_state(&LogBase::default(), quarantine_after, self.clock.instant());
+        }
         self.log.truncate(keep, fate);
         self.persisted = self.persisted.min(keep);
         self.tail = Tail { end: LogPosition(0) };

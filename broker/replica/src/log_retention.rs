@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mainstay_consensus::{ElectionRole, Event, MemberView};
 use mainstay_messaging::{Command, FeatureLevel, Retention, SegmentInfo, Trim, trim_point};
 use mainstay_planted::{Fault, planted};
-use mainstay_record::{Epoch, LogIndex};
+use mainstay_record::{Epoch, LogIndex, NodeId};
 use mainstay_storage::{LogBase, Space};
 use tracing::warn;
 
@@ -26,11 +26,20 @@ pub(super) struct LogRetention {
     pub(super) record_requested: bool,
     /// The epoch of the last leader whose history was compared with the start of this log.
     pub(super) verified_in: Option<Epoch>,
+    /// The log was asked to delete its segments through this batch, and may not have done so yet.
+    pub(super) released_through: LogIndex,
 }
 
 impl LogRetention {
     pub(super) fn new(policy: Retention, now: Instant) -> Self {
-        Self { policy, next_run: now, stuck_at: None, record_requested: false, verified_in: None }
+        Self {
+            policy,
+            next_run: now,
+            stuck_at: None,
+            record_requested: false,
+            verified_in: None,
+            released_through: LogIndex::ZERO,
+        }
     }
 
     /// Whether consumed messages may be deleted before they reach the maximum age.
@@ -103,22 +112,24 @@ impl Replica {
 
     /// Deletes old segments that are not needed by a message, a restart or a connected follower. A follower that is
     /// further behind gets a snapshot.
-    pub(super) fn truncate_log_prefix(&self) {
+    pub(super) fn truncate_log_prefix(&mut self) {
         let covered = if planted(Fault::TruncateUncovered) {
             Some(self.applied)
         } else {
             self.snapshots.truncatable_through()
         };
         let Some(covered) = covered else { return };
+        // A transfer that does not fit on the follower's disk can only succeed with a shorter log.
+        let is_sending = self.outgoing_transfers.followers().any(|follower| self.has_space(follower));
         if self.incoming_transfer.is_some()
-            || (!self.is_short_of_space()
-                && (!self.outgoing_transfers.is_idle() || self.has_unreplicated_copies()))
+            || (!self.is_short_of_space() && (is_sending || self.has_unreplicated_copies()))
         {
             return;
         }
         // The core refuses to truncate beyond its commit index, and would then never ask for a snapshot transfer.
         let through = covered.min(self.unneeded_through()).min(self.replicated_through()).min(self.committed);
         if through >= self.log.first() {
+            self.retention.released_through = self.retention.released_through.max(through);
             self.log.truncate_prefix(through);
         }
     }
@@ -163,8 +174,16 @@ impl Replica {
     /// Whether some member lacks messages that were copied forward and committed with a write quorum of one. A failover
     /// could lose these messages if their old records were deleted.
     fn has_unreplicated_copies(&self) -> bool {
-        self.view.membership.one_copy_commits()
-            && self.view.members.iter().any(|member| member.matched < self.copy_schedule.last)
+        let last_copy = self.copy_schedule.last;
+        // A full follower keeps its old records until a transfer replaces them, and that transfer has the copies.
+        let in_snapshot = self.snapshots.newest_index().is_some_and(|newest| newest >= last_copy);
+        let lacks =
+            |member: &MemberView| member.matched < last_copy && (self.has_space(member.id) || !in_snapshot);
+        self.view.membership.one_copy_commits() && self.view.members.iter().any(lacks)
+    }
+
+    fn has_space(&self, follower: NodeId) -> bool {
+        self.peer_spaces.get(&follower) != Some(&Space::Exhausted)
     }
 
     /// The last batch that all connected followers have.
@@ -175,8 +194,7 @@ impl Replica {
         let base = self.log.first().prev();
         let in_reach = |member: &&MemberView| member.matched >= base && self.peers.is_connected(member.id);
         // A follower with a full disk cannot append the records that would let it delete something.
-        let has_space = |member: &&MemberView| self.peer_spaces.get(&member.id) != Some(&Space::Exhausted);
-        let followers = self.view.members.iter().filter(in_reach).filter(has_space);
+        let followers = self.view.members.iter().filter(in_reach).filter(|member| self.has_space(member.id));
         followers.map(|member| member.matched).min().unwrap_or(self.applied)
     }
 

@@ -167,6 +167,7 @@ impl Snapshots {
     pub(super) fn discard(&mut self) {
         self.usable.clear();
         self.rollbacks += 1;
+        self.retry_at = None;
     }
 
     /// Uses a snapshot that the leader has sent, and no other.

@@ -67,6 +67,8 @@ pub enum TransferError {
     NotTheLeader { from: NodeId, epoch: Epoch },
     #[error("this node's log overlaps the leader's, so it needs no snapshot")]
     NotNeeded,
+    #[error("this node's log is still being reset; its tail may be waiting for disk space in quarantine")]
+    ResetPending,
     #[error("this replica is fenced: {0}")]
     Fenced(String),
     #[error("another snapshot transfer has replaced this one")]

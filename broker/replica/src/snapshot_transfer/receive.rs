@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::marker::UnfinishedTransfer;
 use super::{SnapshotOffer, TransferError, TransferId, TransferStep};
 use crate::replica::{Replica, Tail};
-use crate::snapshots::LoadedState;
+use crate::snapshots::{LoadedState, room_for_next};
 
 type Reply = oneshot::Sender<Result<(), TransferError>>;
 
@@ -100,6 +100,11 @@ impl Replica {
             return Err(TransferError::Fenced(reason.to_string()));
         }
         let quarantine_after = self.check_offer(&offer, now)?;
+        // The old log may be waiting for space in quarantine. Under a new marker, a restart could take it for this
+        // transfer's and delete it.
+        if self.pending_resets > 0 {
+            return Err(TransferError::ResetPending);
+        }
         self.abandon_transfer();
         if let Err(reason) = self.reset_log_and_state(&offer.log_base, quarantine_after, now) {
             self.fence(&reason);
@@ -175,6 +180,7 @@ impl Replica {
         self.core = self.core.without_log(integrity, self.clock.moment(now));
         self.actions.clear();
         self.snapshots.discard();
+        self.retention.released_through = LogIndex::ZERO;
         // The published metadata stays: it is outdated, not wrong.
         self.take_state(LoadedState::empty(self.identity.group, self.identity.groups));
         (self.committed, self.persisted) = (LogIndex::ZERO, LogIndex::ZERO);
@@ -256,6 +262,7 @@ impl Replica {
         let base = consensus_base(snapshot_base, &self.view.membership);
         let base = base.ok_or(TransferError::Malformed("its membership cannot be read"))?;
         let event = Event::SnapshotArrived { from: *from, epoch: *epoch, base, round: *round };
+        self.log.keep_free(room_for_next(&snapshot));
         self.snapshots.use_received(snapshot);
         let answer = self.step_core(event, now);
         self.execute(now);

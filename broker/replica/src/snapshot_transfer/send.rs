@@ -28,8 +28,8 @@ pub struct TransferEnded {
 }
 
 impl OutgoingTransfers {
-    pub(crate) fn is_idle(&self) -> bool {
-        self.running.is_empty()
+    pub(crate) fn followers(&self) -> impl Iterator<Item = NodeId> {
+        self.running.keys().copied()
     }
 
     /// Cancels all transfers, since this node does not lead any more.

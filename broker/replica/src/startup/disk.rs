@@ -162,19 +162,23 @@ impl Disk {
         if !is_empty && transfer.log_base.last != self.recovered.base.last {
             return Ok(Some(transfer));
         }
-        self.abandon_transfer(transfer)?;
+        // No transfer starts at the first batch, so such a marker belongs to a plain reset.
+        let is_old_log = !is_empty && transfer.log_base.last == EntryId::ZERO;
+        self.abandon_transfer(transfer, is_old_log)?;
         Ok(None)
     }
 
     /// Resets the log of an unfinished transfer. The loss was recorded before the transfer was, unless the log was
     /// empty then. If no loss is recorded, the log may hold acknowledged entries, so the loss is recorded now.
-    fn abandon_transfer(&mut self, transfer: UnfinishedTransfer) -> Result<(), StartError> {
+    fn abandon_transfer(&mut self, transfer: UnfinishedTransfer, is_old_log: bool) -> Result<(), StartError> {
         tracing::warn!("found an unfinished snapshot transfer; resetting the log and requesting another one");
         if self.integrity.caught_up && self.recovered.last != EntryId::ZERO {
             self.record_lost_log()?;
         }
         self.membership = transfer.membership;
-        self.reset_log(None);
+        let membership = self.membership.as_ref().filter(|_| is_old_log);
+        let quarantine_after = membership.and_then(|membership| self.only_copy_after(membership));
+        self.reset_log(quarantine_after);
         Ok(())
     }
 
@@ -191,7 +195,8 @@ impl Disk {
     ///
     /// With an unfinished `transfer` that has not reset the log yet, the log is used and the transfer forgotten: a
     /// later restart must not reset a log that holds newly acknowledged entries. The leader offers the snapshot again
-    /// if it is still needed. Without a matching snapshot, the log is a remainder of an earlier transfer.
+    /// if it is still needed. Without a matching snapshot, the log is reset. Its tail may still have been waiting for
+    /// space in quarantine.
     fn load_state(
         &mut self,
         settings: &Settings,
@@ -208,7 +213,7 @@ impl Disk {
             }
             Err(error) => {
                 match transfer {
-                    Some(transfer) => self.abandon_transfer(transfer)?,
+                    Some(transfer) => self.abandon_transfer(transfer, true)?,
                     None => self.discard_log(&error)?,
                 }
                 LoadedState::empty(group, groups)
@@ -229,13 +234,16 @@ impl Disk {
         };
         tracing::warn!(%error, "log truncated below its oldest snapshot; resetting it and requesting a snapshot");
         self.record_lost_log()?;
-        // With a write quorum of one, no other replica may have the rest of this log.
-        let first = self.recovered.base.last.index;
-        let quarantine_after = membership.one_copy_commits().then_some(first);
+        let quarantine_after = self.only_copy_after(&membership);
         self.marker
             .set(&UnfinishedTransfer { log_base: LogBase::default(), membership: Some(membership) })?;
         self.reset_log(quarantine_after);
         Ok(())
+    }
+
+    /// Where quarantine has to begin before a reset. With a write quorum of one, no other replica may have this log.
+    fn only_copy_after(&self, membership: &Membership) -> Option<LogIndex> {
+        membership.one_copy_commits().then_some(self.recovered.base.last.index)
     }
 
     fn reset_log(&mut self, quarantine_after: Option<LogIndex>) {
