@@ -1,5 +1,5 @@
-//! Runs simulations. `MAINSTAY_SEED=n` runs one seed and prints every event. `MAINSTAY_SEEDS=n` sets the number of
-//! random seeds, and `MAINSTAY_BASE=n` the first of them. The exit code is 1 if a check failed.
+//! Runs simulations. `MAINSTAY_SEED=n` runs one seed and prints every event and log line. `MAINSTAY_SEEDS=n` sets the
+//! number of random seeds, and `MAINSTAY_BASE=n` the first of them. The exit code is 1 if a check failed.
 
 use std::process::ExitCode;
 
@@ -19,6 +19,9 @@ fn number(variable: &str) -> Option<u64> {
 fn main() -> ExitCode {
     if let Some(seed) = number("MAINSTAY_SEED") {
         let verbose = std::env::var_os("MAINSTAY_QUIET").is_none();
+        if verbose {
+            tracing_subscriber::fmt().without_time().with_ansi(false).with_writer(std::io::stderr).init();
+        }
         let result = run(seed, RunOptions { verbose, ..RunOptions::default() });
         println!("{result}");
         return if result.violation.is_none() { ExitCode::SUCCESS } else { ExitCode::from(1) };
