@@ -82,7 +82,7 @@ fn raise_dead_letter_alert(deployment: &Deployment<'_>, prometheus: &Prometheus<
     deployment.create_topic("poison", 1)?;
     deployment.mainstay(&["group", "create", "picky", "--max-attempts", "1"])?;
     deployment.mainstay(&["message", "send", "poison", "indigestible"])?;
-    let receive = ["message", "receive", "poison", "--group=picky", "--no-ack", "--invisible=1", "--wait=1"];
+    let receive = ["message", "receive", "poison", "--group=picky", "--no-ack", "--invisible=10", "--wait=1"];
     deployment.mainstay(&receive)?;
     prometheus
         .wait_answer(r#"count(mainstay_consumer_dead_letters_total{consumer_group="picky"} == 0) == 3"#)?;

@@ -86,7 +86,7 @@ fn promote(plugin: &Plugin<'_>) -> Result<()> {
     let mut status = String::new();
     wait_until("the status to show the new leader", Duration::from_secs(30), || {
         status = plugin.run("status")?;
-        let leads = |line: &str| line.starts_with(follower) && line.contains("Leader");
+        let leads = |line: &str| line.trim_start().starts_with(follower) && line.contains("Leader");
         Ok((!status.lines().any(leads)).then(|| status.clone()))
     })?;
     println!("$ kubectl mainstay status\n{status}");
