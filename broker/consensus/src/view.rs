@@ -115,8 +115,8 @@ pub struct View {
     pub members: Vec<MemberView>,
     /// Leader only. Set until the change is in the log; from then on the membership is joint.
     pub change: Option<ChangeView>,
-    /// A membership change is in progress. On a leader it lasts until the final membership is committed, because a
-    /// crash before that brings the old voters back.
+    /// A membership change is in progress. On a serving leader it lasts until the final membership is committed,
+    /// because a crash before that brings the old voters back.
     pub changing: bool,
     pub problem: Option<Problem>,
     pub integrity: LogIntegrity,
@@ -142,7 +142,7 @@ impl Core {
             membership: self.membership().clone(),
             members: self.member_views(now),
             change: self.change_view(),
-            changing: self.is_changing(),
+            changing: self.is_changing(now),
             problem: self.reported_problem(),
             integrity: self.integrity,
         }

@@ -94,11 +94,11 @@ impl Core {
         Ok(())
     }
 
-    pub(crate) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self, now: Moment) -> bool {
         let State::Leader(leader) = &self.state else { return self.membership().is_joint() };
-        // A new leader does not know yet what is committed.
+        // A leader that does not serve may never commit it, and then needs a forced membership.
         let is_uncommitted =
-            self.commit >= leader.first && (leader.next_membership.is_some() || !self.membership_committed());
+            self.serving(now) && (leader.next_membership.is_some() || !self.membership_committed());
         leader.change.is_some() || self.membership().is_joint() || is_uncommitted
     }
 
