@@ -13,6 +13,7 @@ use mainstay_clusters::wait_until;
 
 use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
+use crate::world::Precision;
 
 /// A process with one test client.
 #[derive(Debug)]
@@ -80,6 +81,10 @@ impl Client {
             let hosts = world.results().join(format!("{name}.hosts"));
             std::fs::write(&hosts, deployment.hosts_file(endpoint))?;
             command.env("CLIENT_HOSTS", hosts);
+        }
+        if world.precision != Precision::Rough {
+            // A client with a lower priority would report its own wait for a processor as a pause.
+            command.env("MAINSTAY_CLIENT_NICE", "0");
         }
         command.arg(options.language);
         let endpoint = &if options.language.starts_with("classic-") {
