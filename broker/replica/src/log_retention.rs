@@ -129,7 +129,11 @@ impl Replica {
         // The core refuses to truncate beyond its commit index, and would then never ask for a snapshot transfer.
         let through = covered.min(self.unneeded_through()).min(self.replicated_through()).min(self.committed);
         if through >= self.log.first() {
-            self.retention.released_through = self.retention.released_through.max(through);
+            // Only whole segments are deleted, and never the newest one.
+            let segments = self.log.segments();
+            let ends = segments.iter().rev().skip(1).map(|segment| segment.last);
+            self.retention.released_through =
+                ends.filter(|last| *last <= through).fold(self.retention.released_through, LogIndex::max);
             self.log.truncate_prefix(through);
         }
     }

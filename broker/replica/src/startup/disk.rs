@@ -162,8 +162,8 @@ impl Disk {
         if !is_empty && transfer.log_base.last != self.recovered.base.last {
             return Ok(Some(transfer));
         }
-        // No transfer starts at the first batch, so such a marker belongs to a plain reset.
-        let is_old_log = !is_empty && transfer.log_base.last == EntryId::ZERO;
+        // A plain reset leaves a marker without a base. Its old log has snapshots, which an unfinished transfer lacks.
+        let is_old_log = transfer.log_base.last == EntryId::ZERO && self.snapshots.newest_index().is_some();
         self.abandon_transfer(transfer, is_old_log)?;
         Ok(None)
     }
