@@ -2,7 +2,7 @@
 //!
 //! The view of a dead-letter queue has the sends of all topics, because its messages may come from any of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::Options;
@@ -100,6 +100,8 @@ pub(crate) struct GroupView<'a> {
     pub(crate) acks: Vec<Acked<'a>>,
     pub(crate) changes: Vec<Changed<'a>>,
     pub(crate) interrupted_receives: Vec<InterruptedReceive<'a>>,
+    /// Receives that were answered without a message.
+    empty_receives: Vec<Interval>,
     /// Some receives are in no history, because push consumers do not record them.
     pub(crate) unseen_receives: bool,
     /// When a consumer had drained the group after all sends had ended.
@@ -241,6 +243,14 @@ impl<'a> GroupView<'a> {
         }
         self.acks.extend(history.acks.iter().map(|ack| Acked { ack, clock }));
         self.changes.extend(history.changes.iter().map(|change| Changed { change, clock }));
+        let with_messages: BTreeSet<usize> =
+            history.deliveries.iter().filter_map(|delivery| delivery.receive).collect();
+        let empty = history
+            .receives
+            .iter()
+            .enumerate()
+            .filter(|(call, receive)| receive.outcome.ok().is_some() && !with_messages.contains(call));
+        self.empty_receives.extend(empty.map(|(_, receive)| receive.call));
         let broken = history.receives.iter().filter(|receive| is_broken(receive));
         self.interrupted_receives.extend(broken.map(|receive| InterruptedReceive {
             invoked: receive.call.invoked,
@@ -282,6 +292,14 @@ impl<'a> GroupView<'a> {
         };
         let count = count as usize;
         self.unseen_receives || self.interrupted_receives.iter().filter(between).take(count).count() == count
+    }
+
+    /// Whether a receive between two moments of one clock was answered without a message. A broker that stops ends its
+    /// polls so, and the leader gives back what it has just taken for them.
+    pub(crate) fn may_have_given_back_between(&self, from: Moment, until: Moment) -> bool {
+        self.empty_receives
+            .iter()
+            .any(|call| call.invoked < until && call.completed.is_some_and(|end| end >= from))
     }
 
     /// Deliveries, changes and acknowledgements by stored copy. Messages without an id in the body are left out.

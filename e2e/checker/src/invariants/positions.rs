@@ -206,7 +206,7 @@ struct FirstAttempt {
 
 /// Checks that first attempts come in the order of offsets. This is only guaranteed if all consumers of the group have
 /// the same filter and no message has to wait for its message group. The messages of an interrupted receive may come
-/// later.
+/// later, also if a stopping broker has answered it without them.
 fn first_attempts(view: &TopicView<'_>, name: &str, group: &GroupView<'_>, report: &mut Report) {
     let same = group.filters.windows(2).all(|pair| pair[0] == pair[1]);
     let in_groups = |sent: &Sent<'_>| matches!(sent.send.kind, Kind::Fifo { .. });
@@ -238,8 +238,11 @@ fn first_attempts(view: &TopicView<'_>, name: &str, group: &GroupView<'_>, repor
             while let Some((at, before)) = arrived.next_if(|(at, _)| *at < invoked) {
                 highest = highest.max(Some((before, at)));
             }
-            let is_overtaken =
-                |(before, at): &(u64, Moment)| offset < *before && !group.may_have_lost_between(1, sent, *at);
+            let is_overtaken = |(before, at): &(u64, Moment)| {
+                offset < *before
+                    && !group.may_have_lost_between(1, sent, *at)
+                    && !group.may_have_given_back_between(sent, *at)
+            };
             if let Some((before, _)) = highest.filter(is_overtaken) {
                 report.violations.push(Violation::FirstAttemptsOutOfOrder {
                     group: name.to_owned(),

@@ -158,6 +158,12 @@ fn first_attempts_come_in_the_order_of_offsets() {
         check(&histories),
         Violation::FirstAttemptsOutOfOrder { queue, before: 2, offset: 1, .. } if queue == "q"
     );
+    // An empty answer explains it only if it came while b was waiting.
+    histories[1].receives.push(receive(7 * SECOND, 8 * SECOND));
+    assert_only!(check(&histories), Violation::FirstAttemptsOutOfOrder { .. });
+    let mut given_back = histories.clone();
+    given_back[1].receives.push(receive(SECOND, 2 * SECOND));
+    assert_clean(&check(&given_back));
     // An interrupted receive may have taken b before.
     let mut broken = receive(SECOND, 2 * SECOND);
     broken.outcome = unknown();
