@@ -23,10 +23,11 @@ impl Core {
         if request.epoch.leader() != Some(from) || from == self.node() {
             return Err(StepError::Malformed { from, what: "it asks for a vote for another node" });
         }
-        // Do not refuse just because this node is not a member yet. The candidate's log may have a change that makes it
-        // one, and without the vote of such a caught-up node nobody might be elected.
-        let is_joining = !self.is_member() && !self.integrity.caught_up;
-        if is_joining || request.membership < self.min_membership_version() {
+        // The candidate's log may have a change that makes this node a member. Without its vote, nobody might be elected.
+        let may_be_member = self.is_member() || request.membership > self.membership().version();
+        // A removed node without its log must not help the remaining old members to elect a second leader.
+        let may_vote = may_be_member || self.integrity.caught_up;
+        if !may_vote || request.membership < self.min_membership_version() {
             return Ok(());
         }
         if !request.pre_vote {

@@ -190,10 +190,11 @@ impl Core {
         peer.heard_at.is_some_and(|heard| now < heard.plus(self.config.timing.lease))
     }
 
-    /// Whether the peer was heard recently and has almost the whole log.
+    /// Whether the peer was heard recently and has almost the whole log. A peer that needs a snapshot does not, however
+    /// short the log is.
     fn keeps_up(&self, peer: &Progress, now: Moment) -> bool {
         let window = self.config.max_inflight_batches.max(1);
-        let behind = self.log.last().index.0.saturating_sub(window);
+        let behind = self.log.last().index.0.saturating_sub(window).max(self.log.base().index.0);
         self.is_recent(peer, now) && peer.integrity.caught_up && peer.matched.0 >= behind
     }
 

@@ -307,6 +307,48 @@ fn a_new_member_votes_even_if_it_does_not_know_that_it_is_one() {
     assert_eq!(rig.leader(), Some(stays));
 }
 
+/// A new member that has lost its log knows nothing of the change. Its vote counts if all members vote.
+#[test]
+fn a_new_member_without_its_log_votes_with_all_others() {
+    let (mut rig, leader) = group(Mode::Raft, 1);
+    rig.join(2, Mode::Raft);
+    change(&mut rig, Mode::Raft, &[leader, 2, 9]).unwrap();
+    rig.pass(millis(300));
+    rig.deaf.insert(2);
+    change(&mut rig, Mode::Raft, &[leader, 2]).unwrap();
+    rig.pass(millis(10));
+    assert!(rig.view(leader).membership.is_joint());
+    rig.lose_power(2, 0);
+    assert!(!rig.view(2).membership.contains(node(2)), "it does not know yet");
+    rig.restart(leader);
+    rig.deaf.clear();
+    rig.pass_until(millis(5000), |rig| rig.leader().is_some_and(|raw| rig.view(raw).serving));
+}
+
+/// A former member comes back with an old log, and the leader's log is shorter than the window of batches in flight.
+#[test]
+fn a_learner_that_waits_for_a_snapshot_has_not_caught_up() {
+    let (mut rig, leader) = Rig::with_leader(Mode::Raft, 1);
+    rig.join(2, Mode::Raft);
+    change(&mut rig, Mode::Raft, &[leader, 2, 9]).unwrap();
+    rig.pass(millis(300));
+    assert!(rig.view(2).integrity.caught_up);
+    change(&mut rig, Mode::Raft, &[leader]).unwrap();
+    rig.deaf.insert(2);
+    for _ in 0..2 {
+        rig.propose(leader).unwrap();
+    }
+    rig.pass(millis(300));
+    let last = rig.view(leader).last.index.0;
+    assert!(last <= 8, "{last} batches do not fit into the window");
+    rig.compact(leader, last - 1);
+    rig.deaf.clear();
+    rig.stalled.insert(2);
+    change(&mut rig, Mode::Raft, &[leader, 2]).unwrap();
+    rig.pass(millis(3000));
+    assert!(!rig.view(leader).membership.contains(node(2)));
+}
+
 #[test]
 fn truncation_undoes_a_change() {
     let (mut rig, leader) = group(Mode::Raft, 3);
