@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::schema::{absent_or, free_values, quantities};
 pub use crate::{
     access::{Administrator, Auth, Authentication, Internal, Tls},
+    network::{External, ExternalType, NetworkPolicy},
     pod::{AntiAffinity, PodSettings, Scheduling},
     storage::{FOREVER, Retention, Storage, WhenDeleted},
 };
@@ -119,6 +120,12 @@ pub struct BrokerClusterSpec {
     /// How brokers, operator and command line prove who they are.
     #[serde(default)]
     pub internal: Internal,
+    /// Access from outside of Kubernetes. Absent: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<External>,
+    /// Which pods may connect to the brokers.
+    #[serde(default)]
+    pub network_policy: NetworkPolicy,
     /// CPU and memory of each broker.
     #[serde(default)]
     pub resources: Resources,
@@ -343,4 +350,7 @@ pub struct GroupSummary {
     pub ready_members: i32,
     pub members: i32,
     pub writable: bool,
+    /// Host and port for clients outside of Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_address: Option<String>,
 }

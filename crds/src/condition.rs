@@ -38,6 +38,14 @@ pub mod reason {
     pub const CLUSTER_UNAVAILABLE: &str = "ClusterUnavailable";
     /// The brokers refuse a topic, a consumer group or a user as it is declared, or its deletion.
     pub const REFUSED_BY_BROKER: &str = "RefusedByBroker";
+    /// The Service of a broker group has no address for external clients yet.
+    pub const NO_EXTERNAL_ADDRESS: &str = "NoExternalAddress";
+    /// An administrator has paused the cluster, so its spec is not applied.
+    pub const PAUSED: &str = "Paused";
+    /// An administrator has stopped all brokers.
+    pub const HIBERNATED: &str = "Hibernated";
+    /// An administrator has fenced a broker.
+    pub const FENCED: &str = "Fenced";
     pub const BROKERS_NOT_READY: &str = "BrokersNotReady";
     pub const NO_LEADER: &str = "NoLeader";
     pub const NO_WRITE_QUORUM: &str = "NoWriteQuorum";

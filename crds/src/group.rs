@@ -14,7 +14,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{cluster::Mode, schema::absent_or};
+use crate::{actions::GroupActions, cluster::Mode, schema::absent_or};
 
 /// One broker group. Only the operator writes it.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -68,6 +68,9 @@ pub struct BrokerGroupSpec {
     /// How long a leader must be unavailable before it is replaced.
     #[schemars(length(max = 20))]
     pub failover_delay: String,
+    /// What administrators have asked for by annotations of the `BrokerCluster`.
+    #[serde(default, skip_serializing_if = "GroupActions::is_none")]
+    pub actions: GroupActions,
 }
 
 /// The addresses of all brokers of a cluster.
@@ -86,6 +89,9 @@ pub struct Addresses {
 pub struct GroupAddresses {
     /// Host and port that clients get in routes.
     pub address: String,
+    /// The same for clients outside of Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_address: Option<String>,
     /// Every broker that exists or is wanted.
     pub members: Vec<BrokerAddress>,
     /// Absent unless the group leaves the cluster.

@@ -5,10 +5,12 @@
 //! The files in `crds/yaml` and in the chart always equal [`yaml_files`]; a test checks that.
 
 mod access;
+pub mod actions;
 pub mod cluster;
 pub mod condition;
 pub mod declared;
 pub mod group;
+mod network;
 mod pod;
 mod schema;
 mod storage;

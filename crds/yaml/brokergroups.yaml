@@ -50,6 +50,39 @@ spec:
           spec:
             description: One broker group. Only the operator writes it.
             properties:
+              actions:
+                description: What administrators have asked for by annotations of the `BrokerCluster`.
+                properties:
+                  activity:
+                    default: Running
+                    description: Running, Paused or Hibernated.
+                    enum:
+                    - Running
+                    - Paused
+                    - Hibernated
+                    type: string
+                  fenced:
+                    default: []
+                    description: Pods whose brokers must not run.
+                    items:
+                      type: string
+                    type: array
+                  transfer:
+                    description: A leadership transfer that was asked for.
+                    nullable: true
+                    properties:
+                      epoch:
+                        description: Epoch of the leader that should hand over.
+                        format: int64
+                        type: integer
+                      to:
+                        description: Pod of its successor.
+                        type: string
+                    required:
+                    - epoch
+                    - to
+                    type: object
+                type: object
               addresses:
                 description: The addresses of all brokers of the cluster.
                 properties:
@@ -67,6 +100,10 @@ spec:
                           - Draining
                           - Unrouted
                           - Deleting
+                          type: string
+                        externalAddress:
+                          description: The same for clients outside of Kubernetes.
+                          nullable: true
                           type: string
                         members:
                           description: Every broker that exists or is wanted.

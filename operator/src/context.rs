@@ -55,6 +55,8 @@ pub struct Settings {
     pub broker_image: String,
     /// DNS domain of the Kubernetes cluster.
     pub domain: String,
+    /// Namespace of the operator's pods.
+    pub namespace: String,
     /// Name of this process in events and in the lease.
     pub identity: String,
     /// Port of the brokers' control service.

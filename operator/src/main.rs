@@ -49,7 +49,7 @@ struct Run {
     /// Namespaces to watch, separated by commas. Empty: all namespaces.
     #[arg(long, env = "MAINSTAY_WATCH_NAMESPACES", value_delimiter = ',')]
     watch_namespaces: Vec<String>,
-    /// Namespace of the lease that makes one of several operators the active one.
+    /// Namespace of the operators, and of the lease that makes one of them the active one.
     #[arg(long, env = "MAINSTAY_NAMESPACE", default_value = "default")]
     namespace: String,
     /// Name of that lease.
@@ -132,6 +132,7 @@ async fn operate(run: Run) -> anyhow::Result<()> {
     let settings = Settings {
         broker_image: run.broker_image,
         domain: run.cluster_domain,
+        namespace: run.namespace.clone(),
         identity: identity.clone(),
         route_lifetime: mainstay_operator::context::ROUTE_LIFETIME,
         control_port: names::INTERNAL_PORT,

@@ -31,10 +31,14 @@ pub const DEPARTURE_ANNOTATION: &str = "mainstay.dev/departure";
 pub const CREDENTIALS_LABEL: &str = "mainstay.dev/credentials";
 /// Revision of the certificate files that the operator has last written, on their Secret and on pods.
 pub const CERTIFICATE_ANNOTATION: &str = "mainstay.dev/certificate-revision";
+/// On the pods of fenced brokers.
+pub const FENCED_ANNOTATION: &str = "mainstay.dev/fenced";
 
 pub const CLIENT_PORT: u16 = 8081;
 /// The port for clients of the classic remoting protocol.
 pub const CLASSIC_PORT: u16 = 9876;
+/// The port for clients outside of Kubernetes, of both protocols.
+pub const EXTERNAL_PORT: u16 = 8091;
 pub const INTERNAL_PORT: u16 = 8082;
 pub const HTTP_PORT: u16 = 8080;
 
@@ -82,6 +86,26 @@ pub fn brokers(cluster: &str, group: u32) -> String {
 /// The Service that the routes of classic clients name.
 pub fn classic(cluster: &str, group: impl std::fmt::Display) -> String {
     format!("{cluster}-{group}-classic")
+}
+
+/// The Service for clients outside of Kubernetes.
+pub fn external(cluster: &str, group: u32) -> String {
+    format!("{cluster}-{group}-external")
+}
+
+pub fn network_policy(cluster: &str) -> String {
+    format!("{cluster}-broker-ports")
+}
+
+/// The ConfigMap that names the fenced brokers.
+pub fn fenced(cluster: &str) -> String {
+    format!("{cluster}-fenced")
+}
+
+/// The number of the broker group of this pod, if that is a name for a pod of the cluster.
+pub fn group_of_pod(cluster: &str, pod: &str) -> Option<u32> {
+    let group = pod.strip_prefix(cluster)?.strip_prefix('-')?.split_once('-')?.0.parse().ok()?;
+    is_pod_or_claim(cluster, group, pod).then_some(group)
 }
 
 pub fn secret(cluster: &str) -> String {

@@ -10,7 +10,7 @@ use mainstay_e2e::{Outcome, Precision, Scenario, World};
 
 use crate::images::{self, Programs};
 use crate::tally::Tally;
-use crate::{clients, cluster, previous_version};
+use crate::{clients, cluster, previous_version, registry};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -73,14 +73,18 @@ pub(crate) fn on_cluster(
     let mut world = world(run_dir, keep, images::build)?;
     world.precision = precision;
     let outcomes =
-        load_previous_version(&world, scenarios).map(|()| mainstay_e2e::run(&world, scenarios, repeat));
+        provide_images(&mut world, scenarios).map(|()| mainstay_e2e::run(&world, scenarios, repeat));
     if !keep {
         world.cluster().down()?;
     }
     outcomes
 }
 
-fn load_previous_version(world: &World, scenarios: &[Scenario]) -> Result<()> {
+/// Provides the images that only some scenarios need.
+fn provide_images(world: &mut World, scenarios: &[Scenario]) -> Result<()> {
+    if scenarios.iter().any(Scenario::needs_registry) {
+        world.registry = Some(registry::fill_local(&images::build()?)?);
+    }
     if !scenarios.iter().any(Scenario::needs_previous_version) {
         return Ok(());
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mainstay_clusters::{Step, output, wait_until};
+use mainstay_e2e::Registry;
 
 use crate::e2e;
 use crate::images::{IMAGE_PACKAGES, Programs};
@@ -56,25 +57,30 @@ impl Target {
     }
 }
 
-/// Pushes to a real registry on this machine, and checks that it has the images that the chart then names.
-pub(crate) fn try_locally(programs: &Programs) -> Result<()> {
+/// Pushes to a real registry on this machine, and checks that it has the images that the chart then names. The files of
+/// the registry stay, so that it can be started again elsewhere.
+pub(crate) fn fill_local(programs: &Programs) -> Result<Registry> {
     mainstay_clusters::ensure_registry()?;
-    let folder = tempfile::tempdir()?;
+    let folder = e2e::results().join("registry");
+    let _ = fs::remove_dir_all(&folder);
+    fs::create_dir_all(&folder)?;
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-    let (config, storage) = (folder.path().join("config.yaml"), folder.path().display());
+    let registry = Registry { config: folder.join("config.yaml"), values: folder.join("values.yaml") };
+    let storage = folder.display();
     let settings = format!(
         "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {storage}}}}}\nhttp: {{addr: '{address}'}}\n"
     );
-    fs::write(&config, settings)?;
+    fs::write(&registry.config, settings)?;
     let mut server = Command::new("docker-registry");
-    let mut server = server.arg("serve").arg(config).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut server =
+        server.arg("serve").arg(&registry.config).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let tried = wait_until("the registry to listen", Duration::from_secs(30), || {
         Ok(TcpStream::connect(address).err().map(|error| error.to_string()))
     })
-    .and_then(|_| push_and_inspect(programs, format!("{address}/team"), &folder.path().join("values.yaml")));
+    .and_then(|_| push_and_inspect(programs, format!("{address}/team"), &registry.values));
     server.kill()?;
     server.wait()?;
-    tried
+    tried.map(|()| registry)
 }
 
 fn push_and_inspect(programs: &Programs, registry: String, values: &Path) -> Result<()> {

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use mainstay_proto::control::admin_client::AdminClient;
-use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::dialer::{Dialer, Fallback};
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_proto::signature;
@@ -116,12 +115,6 @@ impl Target {
 
     pub(crate) async fn admin(&self) -> anyhow::Result<Admin> {
         self.internal_port().await.map(AdminClient::new)
-    }
-
-    pub(crate) async fn control(
-        &self,
-    ) -> anyhow::Result<ControlClient<InterceptedService<Channel, Headers>>> {
-        self.internal_port().await.map(ControlClient::new)
     }
 
     async fn internal_port(&self) -> anyhow::Result<InterceptedService<Channel, Headers>> {

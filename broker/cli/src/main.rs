@@ -103,7 +103,7 @@ async fn run(mut cli: Cli) -> anyhow::Result<()> {
     let is_forwarded = needs_broker && cli.kubernetes.is_chosen();
     let _forward = is_forwarded.then(|| cli.kubernetes.find()?.connect(&mut cli.target)).transpose()?;
     match cli.command {
-        Command::Kubernetes(command) => cli.kubernetes.run(command, cli.target, cli.output).await,
+        Command::Kubernetes(command) => cli.kubernetes.run(command, cli.output).await,
         Command::Topic(command) => topics::run(command, &cli.target, cli.output).await,
         Command::Group(command) => groups::run(command, &cli.target, cli.output).await,
         Command::User(command) => users::run(command, &cli.target, cli.output).await,

@@ -62,6 +62,9 @@ impl control::SetAddressesRequest {
         for (id, group) in self.groups.iter().enumerate().filter(|(_, group)| group.departure != 0) {
             text += &format!(" {id}:{}", group.departure);
         }
+        for (id, group) in self.groups.iter().enumerate() {
+            text.extend(group.external_address.iter().map(|address| format!(" {id}={address}")));
+        }
         short_hash(text.as_bytes())
     }
 }

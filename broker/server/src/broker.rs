@@ -54,6 +54,7 @@ pub struct Ports {
 pub struct Addresses {
     pub client: SocketAddr,
     pub classic: Option<SocketAddr>,
+    pub external: Option<SocketAddr>,
     pub internal: SocketAddr,
     pub http: SocketAddr,
 }
@@ -76,6 +77,9 @@ impl Ports {
         if let Some(address) = config.listen.classic {
             client.classic = Some(bind("listen.classic", address).await?);
         }
+        if let Some(address) = config.listen.external {
+            client.external = Some(bind("listen.external", address).await?);
+        }
         let http = bind("listen.http", config.listen.http).await?;
         Ok(Self { client, internal, http })
     }
@@ -86,13 +90,14 @@ impl Ports {
         Ok(Addresses {
             client: self.client.local_addr()?,
             classic: self.client.classic.as_ref().map(TcpListener::local_addr).transpose()?,
+            external: self.client.external.as_ref().map(TcpListener::local_addr).transpose()?,
             internal: self.internal.local_addr()?,
             http: self.http.local_addr()?,
         })
     }
 }
 
-async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, BrokerError> {
+pub(crate) async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, BrokerError> {
     TcpListener::bind(address).await.map_err(|error| BrokerError::Bind { key, address, error })
 }
 

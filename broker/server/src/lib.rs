@@ -6,6 +6,7 @@
 //! - [`rocketmq`], [`listen`]: the client API on port 8081. Calls are forwarded to the leader of their group.
 //! - `internal`: the port for replicas, operator and command line (8082). Its services are `peers::replication`,
 //!   `control` and `admin`; `membership` serves the last two.
+//! - `fence`: keeps a broker from running while an administrator says so.
 //! - `memory`: the budget for all memory that clients can make grow.
 //! - `http`: probes and metrics on port 8080. `spans`: tracing spans of a message's path through the broker.
 
@@ -13,6 +14,7 @@ mod admin;
 mod broker;
 pub mod config;
 mod control;
+mod fence;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod host;
@@ -28,4 +30,5 @@ mod spans;
 mod watched_files;
 
 pub use broker::{Addresses, Broker, BrokerError, Ports};
+pub use fence::Fence;
 pub use spans::TARGET as SPAN_TARGET;

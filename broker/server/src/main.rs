@@ -1,10 +1,11 @@
-//! The broker's command line: starts a broker, and stops it on SIGTERM or SIGINT.
+//! The broker's command line: starts a broker, and stops it on SIGTERM or SIGINT, or when it is fenced.
 
 mod logging;
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use clap::{Args, Parser, Subcommand};
 use mainstay_broker::config::{
     Administrator, Auth, CLASSIC_ADDRESS_VARIABLE, Config, Listen, MEMBER_VARIABLE, default_classic_listen,
 };
-use mainstay_broker::{Broker, BrokerError, Ports};
+use mainstay_broker::{Broker, Fence, Ports};
 use mainstay_messaging::{UserName, UserSecret};
 use mainstay_record::GroupId;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -146,9 +147,28 @@ fn command(command: Command, filter: &str, format: LogFormat) -> anyhow::Result<
         }
         Command::Run(file) => {
             let config = file.load()?;
-            run_logged(filter, format, run(config))
+            let fence = Fence::beside(&file.config, &config.member);
+            match run_logged(filter, format, run(config, fence))? {
+                Ending::Signal => Ok(()),
+                Ending::FenceChanged => Err(start_again()).context("cannot start again"),
+            }
         }
         Command::Dev(dev) => run_logged(filter, format, run_dev(dev)),
+    }
+}
+
+/// Why a broker has ended without an error.
+#[derive(Debug, Clone, Copy)]
+enum Ending {
+    Signal,
+    FenceChanged,
+}
+
+/// Replaces this program by a new one in the same process. So no file stays open, and Kubernetes counts no restart.
+fn start_again() -> io::Error {
+    match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
     }
 }
 
@@ -158,11 +178,11 @@ fn print_line(line: &str) {
 }
 
 /// Runs `work` with logging enabled.
-fn run_logged(
+fn run_logged<T>(
     filter: &str,
     format: LogFormat,
-    work: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<()> {
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     runtime()?.block_on(async {
         let _logging = logging::start(filter, format);
         work.await
@@ -173,12 +193,18 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")
 }
 
-async fn run(config: Config) -> anyhow::Result<()> {
-    let signals = Signals::listen()?;
+async fn run(config: Config, fence: Fence) -> anyhow::Result<Ending> {
+    let mut signals = Signals::listen()?;
+    if fence.is_set().await {
+        return tokio::select! {
+            () = signals.received() => Ok(Ending::Signal),
+            lifted = fence.until_lifted(config.listen.http) => Ok(lifted.map(|()| Ending::FenceChanged)?),
+        };
+    }
     let ports = Ports::bind(&config).await?;
     let replicated = config.own_group().members.len() > 1;
     let broker = Broker::start(config, ports).await?;
-    signals.serve(broker, replicated).await
+    signals.serve(broker, replicated, fence.until_set()).await
 }
 
 async fn run_dev(dev: Dev) -> anyhow::Result<()> {
@@ -188,6 +214,7 @@ async fn run_dev(dev: Dev) -> anyhow::Result<()> {
     let listen = Listen {
         client: dev.listen,
         classic: dev.classic.or(default_classic_listen(dev.listen)).or(Some(on_port(None))),
+        external: None,
         internal: dev.internal.unwrap_or_else(|| on_port(port.checked_add(1).filter(|_| port != 0))),
         http: dev.http.unwrap_or_else(|| on_port(port.checked_sub(1))),
     };
@@ -223,7 +250,7 @@ async fn run_dev(dev: Dev) -> anyhow::Result<()> {
             secret.expose()
         ));
     }
-    signals.serve(broker, false).await
+    signals.serve(broker, false, std::future::pending()).await.map(drop)
 }
 
 /// Enables authentication. Returns the administrator's secret if it was generated.
@@ -266,20 +293,25 @@ impl Signals {
         }
     }
 
-    /// Serves until a signal arrives, then stops the broker gracefully, or at once on a second SIGINT. Until the broker
-    /// has joined its group, `replicated` says whether that will have other members.
+    /// Serves until a signal arrives or the broker is `fenced`. Then stops it gracefully, or at once on a further SIGINT.
+    /// Until the broker has joined its group, `replicated` says whether that will have other members.
     ///
     /// # Errors
     /// When the broker cannot continue.
-    async fn serve(mut self, broker: Broker, replicated: bool) -> anyhow::Result<()> {
-        let failed: Option<BrokerError> = tokio::select! {
-            () = self.received() => None,
-            error = broker.failed() => Some(error),
+    async fn serve(
+        mut self,
+        broker: Broker,
+        replicated: bool,
+        fenced: impl Future<Output = ()>,
+    ) -> anyhow::Result<Ending> {
+        let mut ending = tokio::select! {
+            () = self.received() => Ending::Signal,
+            () = fenced => Ending::FenceChanged,
+            error = broker.failed() => {
+                let _ = tokio::time::timeout(Duration::from_secs(1), broker.stop()).await;
+                return Err(error.into());
+            }
         };
-        if let Some(error) = failed {
-            let _ = tokio::time::timeout(Duration::from_secs(1), broker.stop()).await;
-            return Err(error.into());
-        }
         let stopped = async {
             let replicated = broker.is_replicated().await.unwrap_or(replicated);
             if replicated || broker.group().view().group != GroupId::METADATA {
@@ -291,11 +323,14 @@ impl Signals {
             let min_stop_time = if replicated { MIN_STOP_TIME } else { Duration::ZERO };
             tokio::join!(broker.stop(), tokio::time::sleep(min_stop_time))
         };
-        tokio::select! {
-            _ = stopped => {}
-            _ = self.interrupt.recv() => {}
+        tokio::pin!(stopped);
+        loop {
+            tokio::select! {
+                _ = &mut stopped => return Ok(ending),
+                _ = self.interrupt.recv() => return Ok(Ending::Signal),
+                _ = self.terminate.recv() => ending = Ending::Signal,
+            }
         }
-        Ok(())
     }
 }
 

@@ -94,6 +94,9 @@ default
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [networking.k8s.io]
+  resources: [networkpolicies]
+  verbs: [get, list, watch, create, patch, delete]
 # Some reasons why a pod does not run are only in events.
 - apiGroups: [events.k8s.io]
   resources: [events]

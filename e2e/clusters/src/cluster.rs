@@ -130,6 +130,9 @@ pub trait Cluster: fmt::Debug + Send + Sync {
     /// cannot resolve names in the cluster. The file in the variable `CLIENT_HOSTS` replaces its `/etc/hosts`.
     fn client_command_on(&self, node: &str, program: &OsStr) -> Result<Command>;
 
+    /// The same outside of the cluster. The program reaches the addresses of nodes, but neither pods nor Services.
+    fn client_command_outside(&self, program: &OsStr) -> Result<Command>;
+
     /// Empties released volumes and makes them available again. Volumes that were created in advance have no
     /// provisioner that would do this.
     fn recycle_volumes(&self) -> Result<()>;

@@ -281,6 +281,15 @@ impl Cluster for KindCluster {
         self.command_beside(node, program)
     }
 
+    /// This machine is outside of the cluster.
+    fn client_command_outside(&self, program: &OsStr) -> Result<Command> {
+        let network = PathBuf::from(format!("/proc/{}/ns/net", std::process::id()));
+        let mut command = client::command_in(&network, Path::new("/etc/resolv.conf"), program);
+        // The settings of this machine's network must not change.
+        command.env("CLIENT_KEEPS_TCP", "1");
+        Ok(command)
+    }
+
     /// The provisioner of kind does this.
     fn recycle_volumes(&self) -> Result<()> {
         Ok(())

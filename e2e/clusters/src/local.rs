@@ -232,6 +232,11 @@ impl Cluster for LocalCluster {
         Ok(client::command_in(&network, &self.layout.path("resolv.conf"), program))
     }
 
+    fn client_command_outside(&self, program: &OsStr) -> Result<Command> {
+        let network = Path::new("/run/netns").join(self.layout.outside_network());
+        Ok(client::command_in(&network, Path::new("/dev/null"), program))
+    }
+
     fn recycle_volumes(&self) -> Result<()> {
         let _alone =
             self.recycling.lock().map_err(|_| anyhow!("another thread panicked while it emptied volumes"))?;

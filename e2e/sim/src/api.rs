@@ -45,6 +45,7 @@ pub(crate) struct Api {
 impl Api {
     pub(crate) fn new(plan: &Plan) -> Self {
         let spec = BrokerGroupSpec {
+            actions: Default::default(),
             cluster: "orders".to_owned(),
             group: 0,
             replicas: plan.members() as i32,

@@ -17,5 +17,5 @@ mod world;
 pub use deployment::{Credentials, Deployment, Leader};
 pub use runner::{Outcome, run};
 pub use scenarios::{Scenario, all, short};
-pub use traffic::{Failover, Order, Traffic, TrafficOptions};
-pub use world::{Precision, World};
+pub use traffic::{Failover, Order, Outside, Traffic, TrafficOptions};
+pub use world::{Precision, Registry, World};

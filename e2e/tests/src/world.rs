@@ -21,6 +21,15 @@ pub enum Precision {
     Rough,
 }
 
+/// The files of a registry on a loopback address that has our images.
+#[derive(Debug, Clone)]
+pub struct Registry {
+    /// For `docker-registry serve`.
+    pub config: PathBuf,
+    /// Values for the chart that name the images.
+    pub values: PathBuf,
+}
+
 /// The cluster under test, with the operator.
 #[derive(Debug)]
 pub struct World {
@@ -29,7 +38,9 @@ pub struct World {
     cli: PathBuf,
     clients: PathBuf,
     results: PathBuf,
+    build: String,
     pub precision: Precision,
+    pub registry: Option<Registry>,
 }
 
 impl World {
@@ -52,27 +63,32 @@ impl World {
             cli: staged(cli, &results)?,
             clients: staged(&repository.join("e2e/clients"), &results)?,
             results,
+            build: build.to_owned(),
             precision: Precision::Exact,
+            registry: None,
         };
         let step = Step::start("installing charts/mainstay with helm", "");
-        let chart = repository.join("charts/mainstay");
-        let chart = chart.to_str().context("the repository's path is not text")?;
-        world.cluster.helm(&[
-            "upgrade",
-            "--install",
-            "mainstay",
-            chart,
-            "--namespace",
-            SYSTEM,
-            "--create-namespace",
-            "--wait",
-            "--timeout",
-            "180s",
-            "--set",
-            &format!("image.tag=dev,broker.image.tag=dev,podAnnotations.build={build}"),
-        ])?;
+        world.restore_chart()?;
         step.done();
         Ok(world)
+    }
+
+    pub(crate) fn chart(&self) -> PathBuf {
+        self.repository.join("charts/mainstay")
+    }
+
+    /// Installs or upgrades the release, with one further option for helm.
+    pub(crate) fn install_chart(&self, chart: &Path, option: &str) -> Result<()> {
+        let chart = chart.to_str().context("the chart's path is not text")?;
+        let install =
+            ["upgrade", "--install", "mainstay", chart, "--namespace", SYSTEM, "--create-namespace"];
+        self.cluster.helm(&[&install[..], &["--wait", "--timeout=180s", option]].concat()).map(drop)
+    }
+
+    /// Installs the release that all scenarios expect.
+    pub(crate) fn restore_chart(&self) -> Result<()> {
+        let values = format!("--set=image.tag=dev,broker.image.tag=dev,podAnnotations.build={}", self.build);
+        self.install_chart(&self.chart(), &values)
     }
 
     pub fn cluster(&self) -> &dyn Cluster {
@@ -121,7 +137,7 @@ impl World {
 
     /// Replaces the operator by the one whose image has this tag. New clusters get brokers with the same tag.
     pub(crate) fn set_version(&self, tag: &str) -> Result<()> {
-        let chart = self.repository.join("charts/mainstay");
+        let chart = self.chart();
         let tags = format!("--set=image.tag={tag},broker.image.tag={tag}");
         let chart = chart.to_string_lossy();
         self.cluster.helm(&[

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{
     Api, Client, CustomResourceExt, ResourceExt,
-    api::{Patch, PatchParams},
+    api::{DeleteParams, Patch, PatchParams, Preconditions},
     core::{ApiResource, DynamicObject, GroupVersionKind},
 };
 use mainstay_crds::{BrokerCluster, BrokerGroup};
@@ -80,7 +80,7 @@ pub async fn apply(
     default_image: &str,
 ) -> Result<AppliedGroups, ApplyError> {
     for object in objects::supporting(plan, domain) {
-        apply_object(client, plan, &object).await?;
+        apply_object(client, &plan.identity, &object).await?;
     }
     let mut applied = AppliedGroups::new();
     for group in 0..plan.groups {
@@ -119,7 +119,7 @@ async fn apply_stateful_set(
     default_image: &str,
 ) -> Result<DynamicObject, ApplyError> {
     let name = names::group(&plan.identity.name, group);
-    let found = api(client, plan, Kind::StatefulSet).get_opt(&name).await;
+    let found = api(client, &plan.identity, Kind::StatefulSet).get_opt(&name).await;
     let mut found = found.map_err(|error| failed(Kind::StatefulSet, &name, error))?;
     let mut existing = found.as_ref().map(Existing::of).unwrap_or_default();
     if let Some(set) = found.as_ref().filter(|_| existing.has_other_class(plan)) {
@@ -133,13 +133,13 @@ async fn apply_stateful_set(
         pods = pods.max(possible_members(client, plan, &name).await?.unwrap_or(before));
     }
     let configuration = Configuration::new(plan, group, pods, domain, &existing)?;
-    apply_object(client, plan, &configuration.object(plan, group)).await?;
+    apply_object(client, &plan.identity, &configuration.object(plan, group)).await?;
     let mut object = workload::stateful_set(plan, group, pods, &configuration, default_image, &existing)?;
     if let Some(set) = found {
         // A conflict if the StatefulSet has changed since it was read, for example because another operator grows it.
         object.body["metadata"]["resourceVersion"] = json!(set.resource_version());
     }
-    apply_object(client, plan, &object).await
+    apply_object(client, &plan.identity, &object).await
 }
 
 /// How many pods may have a member, read again from the `BrokerGroup`. `None` if it does not say so yet.
@@ -154,8 +154,8 @@ pub(crate) fn resource(kind: Kind) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, name), plural)
 }
 
-pub(super) fn api(client: &Client, plan: &Plan, kind: Kind) -> Api<DynamicObject> {
-    Api::namespaced_with(client.clone(), &plan.identity.namespace, &resource(kind))
+pub(super) fn api(client: &Client, identity: &Identity, kind: Kind) -> Api<DynamicObject> {
+    Api::namespaced_with(client.clone(), &identity.namespace, &resource(kind))
 }
 
 pub(super) fn failed(kind: Kind, name: &str, error: kube::Error) -> ApplyError {
@@ -165,17 +165,17 @@ pub(super) fn failed(kind: Kind, name: &str, error: kube::Error) -> ApplyError {
 /// Returns the object as the API server has stored it.
 pub(super) async fn apply_object(
     client: &Client,
-    plan: &Plan,
+    identity: &Identity,
     object: &Object,
 ) -> Result<DynamicObject, ApplyError> {
-    let api = api(client, plan, object.kind);
+    let api = api(client, identity, object.kind);
     let failed = |error| failed(object.kind, &object.name, error);
     let found = api.get_opt(&object.name).await.map_err(failed)?;
     // Endpoints belong to the Service of the same name, which has been checked.
     if let Some(found) = found.as_ref().filter(|_| object.kind != Kind::Endpoints) {
         let kind = object.kind.api().2;
-        check_owner(&plan.identity, kind, &object.name, &found.metadata)?;
-        if !owns(&plan.identity, &found.metadata) && !exists(client, &plan.identity).await.map_err(failed)? {
+        check_owner(identity, kind, &object.name, &found.metadata)?;
+        if !owns(identity, &found.metadata) && !exists(client, identity).await.map_err(failed)? {
             return Err(ApplyError::Deleted { kind, name: object.name.clone() });
         }
     }
@@ -186,6 +186,31 @@ pub(super) async fn apply_object(
         info!(kind = object.kind.api().2, name = object.name, created = before.is_none(), "applied");
     }
     Ok(written)
+}
+
+/// Applies the object with this name if it is `wanted`. Otherwise deletes it, unless it belongs to somebody else.
+pub(super) async fn apply_or_delete(
+    client: &Client,
+    identity: &Identity,
+    (kind, name): (Kind, &str),
+    wanted: Option<Object>,
+) -> Result<Option<DynamicObject>, ApplyError> {
+    if let Some(object) = wanted {
+        return apply_object(client, identity, &object).await.map(Some);
+    }
+    let api = api(client, identity, kind);
+    let found = match api.get_opt(name).await {
+        // An operator without rights for this kind has created none.
+        Err(kube::Error::Api(status)) if status.code == 403 => None,
+        found => found.map_err(|error| failed(kind, name, error))?,
+    };
+    if let Some(found) = found.filter(|found| belongs_to(identity, &found.metadata)) {
+        let same =
+            DeleteParams::default().preconditions(Preconditions { uid: found.uid(), resource_version: None });
+        api.delete(name, &same).await.map_err(|error| failed(kind, name, error))?;
+        info!(kind = kind.api().2, name, "deleted");
+    }
+    Ok(None)
 }
 
 /// Reads the cluster again, because its deletion may not have been noticed yet. If a deleted cluster adopted the

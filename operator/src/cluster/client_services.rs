@@ -27,11 +27,11 @@ const POD_CONTROLLER: &str = "endpointslice-controller.k8s.io";
 pub(super) async fn apply(client: &Client, plan: &Plan, group: u32) -> Result<(), ApplyError> {
     let mut found = BTreeSet::new();
     for service in client_services::broker_services(plan, group) {
-        let service = apply_object(client, plan, &service).await?;
+        let service = apply_object(client, &plan.identity, &service).await?;
         found.extend(cluster_ips(&service));
     }
     for object in client_services::route_name(plan, group, &found) {
-        apply_object(client, plan, &object).await?;
+        apply_object(client, &plan.identity, &object).await?;
     }
     delete_pod_addresses(client, plan, group).await
 }

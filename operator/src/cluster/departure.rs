@@ -151,7 +151,7 @@ impl Removal<'_> {
             "resourceVersion": group.resource_version(),
             "annotations": { (names::DEPARTURE_ANNOTATION): next },
         } });
-        let api = apply::api(&self.context.client, self.plan, Kind::BrokerGroup);
+        let api = apply::api(&self.context.client, &self.plan.identity, Kind::BrokerGroup);
         let written = api.patch(&group.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await;
         written.map_err(|error| apply::brief(&error))?;
         info!(group = group.name_any(), departure = ?next, "recorded the next step of the group's removal");

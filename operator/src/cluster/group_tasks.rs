@@ -141,11 +141,13 @@ impl GroupTasks {
             let compared = observation.as_ref().and_then(|observation| observation.generation);
             let seen = observation.as_ref().and_then(|observation| observation.status.observed_generation);
             let spec_unseen = seen.is_some() && seen < task.group.metadata.generation;
+            let addresses = task.group.spec.addresses.as_ref().and_then(|all| all.groups.get(*id as usize));
             ObservedGroup {
                 id: task.group.spec.group,
                 name: task.group.name_any(),
                 mode: task.group.spec.mode,
                 replicas: task.group.spec.replicas,
+                external_address: addresses.and_then(|own| own.external_address.clone()),
                 is_outdated: written > compared || spec_unseen,
                 observation,
             }

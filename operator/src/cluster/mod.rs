@@ -1,5 +1,6 @@
 //! Reconciles `BrokerCluster`s: from a spec to Kubernetes objects, and from what was observed to a status.
 
+mod actions;
 pub mod apply;
 mod certificate;
 mod client_services;
@@ -7,6 +8,7 @@ pub mod config_cleanup;
 mod credentials;
 mod departure;
 mod group_tasks;
+mod network;
 pub mod object_watch;
 pub mod reconciler;
 pub mod resources;

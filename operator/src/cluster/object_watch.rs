@@ -19,10 +19,11 @@ use tracing::warn;
 use super::{apply, resources::objects::Kind};
 use crate::names;
 
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind::Service,
     Kind::Endpoints,
     Kind::ConfigMap,
+    Kind::NetworkPolicy,
     Kind::PodDisruptionBudget,
     Kind::StatefulSet,
     Kind::BrokerGroup,

@@ -19,14 +19,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{
+    actions,
     apply::{self, AppliedGroups, ApplyError},
     certificate::RotationEvent,
     config_cleanup,
     credentials::ClusterCredentials,
     departure::Removal,
     group_tasks::GroupTasks,
+    network,
     object_watch::{ObjectWatch, cluster_key},
-    resources::{FieldError, Identity, Plan, groups::ExistingGroups, read_spec},
+    resources::{FieldError, Identity, Plan, actions::Actions, groups::ExistingGroups, read_spec},
     secrets,
     status::{self, ObservedGroup, Refusal},
     storage_class, volumes,
@@ -88,8 +90,8 @@ struct ClusterReconciler<'a> {
     groups: GroupTasks,
     /// Since when no broker names the group that leaves in its routes.
     unrouted_since: Option<Instant>,
-    /// Generation of the `BrokerCluster` that was last reconciled, successfully or not.
-    reconciled: Option<Option<i64>>,
+    /// Generation and actions of the `BrokerCluster` that was last reconciled, successfully or not.
+    reconciled: Option<(Option<i64>, Result<Actions, FieldError>)>,
     applied: Option<Applied>,
     refusal: Option<Refusal>,
     started: Instant,
@@ -142,9 +144,9 @@ impl<'a> ClusterReconciler<'a> {
                 continue;
             }
             let object = self.object.borrow().clone();
-            let generation = object.metadata.generation;
+            let version = Some((object.metadata.generation, read_actions(&object)));
             let now = Instant::now();
-            if now >= due || self.reconciled != Some(generation) || self.members_have_changed() {
+            if now >= due || self.reconciled != version || self.members_have_changed() {
                 self.refusal = self.reconcile(&object).await;
                 let is_done = self.refusal.is_none()
                     && self
@@ -153,7 +155,7 @@ impl<'a> ClusterReconciler<'a> {
                         .is_some_and(|applied| applied.pending.is_none() && !applied.owners_pending);
                 due = now + if is_done { RESYNC_INTERVAL } else { RETRY_INTERVAL };
                 next_repair = now + REPAIR_INTERVAL;
-                self.reconciled = Some(generation);
+                self.reconciled = version;
                 self.report_refusal(&object).await;
             }
             if now >= credentials_due && !self.groups.is_empty() {
@@ -205,10 +207,15 @@ impl<'a> ClusterReconciler<'a> {
         let client = &context.client;
         let pods = list_pods(context, &identity).await.map_err(unlisted)?;
         self.credentials.observe(client, &identity, &pods).await.map_err(unlisted)?;
+        let existing = self.owned_groups(object).await.map_err(unlisted)?;
+        let actions = read_actions(object).map_err(|error| invalid(&[error]))?;
+        let restart_at = actions.restart_at.clone();
+        let held = actions::apply(client, &identity, actions, &existing, &pods).await;
+        held.map_err(|error| not_applied(&identity, &error))?.map_or(Ok(()), Err)?;
         let spec =
             read_spec(object.data.get("spec").unwrap_or(&Value::Null)).map_err(|errors| invalid(&errors))?;
         let mut plan = Plan::new(identity, spec).map_err(|errors| invalid(&errors))?;
-        let existing = self.owned_groups(object).await.map_err(unlisted)?;
+        plan.restart_at = restart_at;
         let mut claims = volumes::claims(client, &plan.identity).await.map_err(unlisted)?;
         plan.continue_with(&existing);
         let obstacle =
@@ -217,8 +224,8 @@ impl<'a> ClusterReconciler<'a> {
             .map_err(|error| Refusal { reason: reason::IMMUTABLE_FIELD, message: error.to_string() })?;
         let know_tls = self.groups.check_versions(&existing, |report| report.certificate_revision.is_some());
         plan.credentials = self.credentials.plan(&plan.spec.internal, know_tls);
-        let groups =
-            self.apply_objects(object, &plan, &pods).await.map_err(|error| not_applied(&plan, &error))?;
+        let groups = self.apply_objects(object, &mut plan, &pods).await;
+        let groups = groups.map_err(|error| not_applied(&plan.identity, &error))?;
 
         let brokers = Brokers::new(self.credentials.own.clone(), context.settings.control_port);
         let removal =
@@ -227,7 +234,8 @@ impl<'a> ClusterReconciler<'a> {
         let pending = removing
             .or_else(|| missing_group(&plan, obstacle))
             .or_else(|| storage_class::pending(&plan, &groups, &claims))
-            .or_else(|| self.credentials.pending());
+            .or_else(|| self.credentials.pending())
+            .or_else(|| network::pending(&plan));
         let owners_set = volumes::set_owners(client, &plan, &claims).await;
         let owners_set =
             owners_set.inspect_err(|error| info!(%error, "cannot set the owner of a volume claim yet"));
@@ -243,7 +251,7 @@ impl<'a> ClusterReconciler<'a> {
     async fn apply_objects(
         &mut self,
         object: &DynamicObject,
-        plan: &Plan,
+        plan: &mut Plan,
         pods: &[Pod],
     ) -> Result<AppliedGroups, ApplyError> {
         let (client, settings) = (&self.context.client, &self.context.settings);
@@ -253,6 +261,7 @@ impl<'a> ClusterReconciler<'a> {
             self.publish_event(object, false, reason::ADMINISTRATOR_CREATED, &note).await;
         }
         self.credentials.keep(client, &plan.identity, None).await?;
+        plan.external_addresses = network::apply(self.context, plan).await?;
         // A new StatefulSet of a running cluster must not bring another version.
         let image = pods.iter().find_map(broker_image).unwrap_or(&settings.broker_image);
         let groups = apply::apply(client, plan, &settings.domain, image).await?;
@@ -287,7 +296,8 @@ impl<'a> ClusterReconciler<'a> {
         if self.reported_refusal.as_ref() == Some(&reported) {
             return;
         }
-        self.publish_event(object, true, refusal.reason, &refusal.message).await;
+        let is_wanted = [reason::PAUSED, reason::HIBERNATED].contains(&refusal.reason);
+        self.publish_event(object, !is_wanted, refusal.reason, &refusal.message).await;
         self.reported_refusal = Some(reported);
     }
 
@@ -358,6 +368,10 @@ fn identity(object: &DynamicObject) -> Identity {
     }
 }
 
+fn read_actions(object: &DynamicObject) -> Result<Actions, FieldError> {
+    Actions::read(&object.name_any(), object.annotations())
+}
+
 fn invalid(errors: &[FieldError]) -> Refusal {
     Refusal {
         reason: reason::INVALID_SPEC,
@@ -385,8 +399,8 @@ fn unlisted(error: kube::Error) -> Refusal {
     Refusal { reason: reason::APPLY_FAILED, message: format!("cannot list the cluster's objects: {error}") }
 }
 
-fn not_applied(plan: &Plan, error: &ApplyError) -> Refusal {
-    warn!(cluster = plan.identity.name, %error, "cannot apply the spec");
+fn not_applied(identity: &Identity, error: &ApplyError) -> Refusal {
+    warn!(cluster = identity.name, %error, "cannot apply the spec");
     let reason = match error {
         ApplyError::Taken { .. } => reason::NAME_TAKEN,
         ApplyError::Secret(_) => reason::SECRET_UNUSABLE,

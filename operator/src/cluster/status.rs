@@ -32,6 +32,7 @@ pub struct ObservedGroup {
     pub name: String,
     pub mode: Mode,
     pub replicas: i32,
+    pub external_address: Option<String>,
     pub observation: Option<Observation>,
     /// Pods and members have not been compared with the newest spec yet.
     pub is_outdated: bool,
@@ -127,6 +128,7 @@ fn summary(group: &ObservedGroup) -> GroupSummary {
         ready_members: group.ready_pods(),
         members: group.replicas,
         writable: status.is_some_and(|status| status.writable),
+        external_address: group.external_address.clone(),
     }
 }
 
@@ -169,6 +171,8 @@ fn all_groups(type_: &'static str, groups: &[ObservedGroup]) -> ConditionUpdate 
 
 fn known_reason(text: &str) -> &'static str {
     [
+        reason::HIBERNATED,
+        reason::FENCED,
         reason::UNAUTHENTICATED,
         reason::BROKERS_NOT_READY,
         reason::ROLLING_OUT,

@@ -33,7 +33,7 @@ pub(super) async fn delete_stateful_set(
     group: u32,
     set: &DynamicObject,
 ) -> Result<bool, ApplyError> {
-    let (api, name) = (apply::api(client, plan, Kind::StatefulSet), set.name_any());
+    let (api, name) = (apply::api(client, &plan.identity, Kind::StatefulSet), set.name_any());
     let failed = |error| apply::failed(Kind::StatefulSet, &name, error);
     if set.metadata.deletion_timestamp.is_none() {
         let retains = set.data["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Retain";

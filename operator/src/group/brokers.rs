@@ -180,6 +180,7 @@ fn membership_change(change: MembershipChange) -> ChangeMembershipRequest {
 pub fn addresses(groups: Vec<group::GroupAddresses>) -> SetAddressesRequest {
     let group = |group: group::GroupAddresses| GroupAddresses {
         address: group.address,
+        external_address: group.external_address,
         departure: i32::from(match group.departure {
             None => WireDeparture::Staying,
             Some(Departure::Draining) => WireDeparture::Draining,

@@ -266,6 +266,7 @@ impl GroupReconciler {
             wanted: replication(spec.replicas, spec.mode, spec.min_in_sync),
             addresses: spec.addresses.clone(),
             failover_delay: parse_duration(&spec.failover_delay).unwrap_or(Duration::ZERO),
+            actions: spec.actions.clone(),
             members: members.into_iter().map(member).collect(),
             outdated_claims: revision.map(|revision| revision.outdated_claims.clone()).unwrap_or_default(),
             failure: self.failure.clone(),

@@ -1,6 +1,7 @@
 //! The controller with an API server in memory and brokers on loopback addresses.
 
 mod access;
+mod actions;
 mod certificates;
 mod chart;
 mod client_services;
@@ -10,6 +11,7 @@ mod failover;
 mod group_calls;
 mod groups;
 mod leader_election;
+mod network;
 mod pod_settings;
 mod pods;
 mod repair;

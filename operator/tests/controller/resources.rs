@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     core::v1::{ConfigMap, Endpoints, Service},
+    networking::v1::NetworkPolicy,
     policy::v1::PodDisruptionBudget,
 };
 use mainstay_crds::BrokerGroup;
@@ -13,6 +14,7 @@ use mainstay_operator::cluster::resources::{
     client_services::{broker_services, route_name},
     config_file,
     config_map::Configuration,
+    network_policy,
     objects::{Kind, Object, supporting},
     read_spec,
     workload::{self, Existing},
@@ -260,6 +262,7 @@ fn objects_have_no_unknown_fields() {
         objects.extend(broker_services(&plan, 0));
         objects.extend(route_name(&plan, 0, &BTreeSet::from(["10.96.0.7".into(), "fd00::7".into()])));
         objects.extend([configuration, set]);
+        objects.extend(network_policy::object(&plan, "mainstay-system"));
         for object in objects {
             *kinds.entry(object.kind.api().2).or_insert(0) += 1;
             assert_eq!(object.body["metadata"]["ownerReferences"][0]["uid"], "uid-1");
@@ -268,6 +271,7 @@ fn objects_have_no_unknown_fields() {
                 Kind::Endpoints => typed::<Endpoints>(&object.body),
                 Kind::ConfigMap => typed::<ConfigMap>(&object.body),
                 Kind::PodDisruptionBudget => typed::<PodDisruptionBudget>(&object.body),
+                Kind::NetworkPolicy => typed::<NetworkPolicy>(&object.body),
                 Kind::BrokerGroup => {
                     let group: BrokerGroup = serde_json::from_value(object.body).expect("fits");
                     assert_eq!(group.spec.replicas, 3);

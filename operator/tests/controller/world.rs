@@ -125,6 +125,12 @@ pub(crate) async fn applied(api: &FakeApi, version: u32) {
     .await;
 }
 
+/// Waits until `Ready` has this reason. Returns its message.
+pub(crate) async fn not_ready(api: &FakeApi, reason: &str) -> String {
+    let found = || condition(&api.get(CLUSTER)?, "Ready").filter(|(_, found, _)| found == reason);
+    eventually(reason, found).await.2
+}
+
 pub(crate) struct Running {
     api: FakeApi,
     stop: CancellationToken,

@@ -84,6 +84,7 @@ pub(crate) fn fresh(mode: Mode, replicas: u64) -> Observed {
     Observed {
         wanted: Replication { replicas: replicas as usize, mode },
         addresses: None,
+        actions: Default::default(),
         failover_delay: Duration::ZERO,
         members: (0..replicas).map(member).collect(),
         outdated_claims: Vec::new(),

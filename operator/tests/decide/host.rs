@@ -54,6 +54,7 @@ impl Group {
             Mode::Async | Mode::Raft => None,
         };
         let spec = BrokerGroupSpec {
+            actions: Default::default(),
             cluster: "orders".to_owned(),
             group: 0,
             replicas: observed.wanted.replicas as i32,

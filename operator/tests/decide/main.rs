@@ -6,6 +6,7 @@ mod elections;
 mod forced_membership;
 mod groups;
 mod host;
+mod manual;
 mod membership;
 mod promotion;
 mod properties;

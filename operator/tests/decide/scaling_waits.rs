@@ -251,8 +251,12 @@ fn brokers_get_new_addresses_before_members_are_added() {
     let addresses = |revision: &str| {
         let broker =
             |ordinal| BrokerAddress { member: format!("orders-0-{ordinal}"), address: String::new() };
-        let group =
-            GroupAddresses { address: String::new(), departure: None, members: (0..5).map(broker).collect() };
+        let group = GroupAddresses {
+            address: String::new(),
+            external_address: None,
+            departure: None,
+            members: (0..5).map(broker).collect(),
+        };
         Some(Addresses { revision: revision.to_owned(), groups: vec![group] })
     };
     let told = |observed: &Observed, memory: &Memory| {

@@ -41,6 +41,7 @@ fn the_cluster_is_not_ready_once_a_pod_is_outdated_even_if_the_recorded_status_i
     assert_eq!(observed.recorded.conditions[0].status, "True", "Ready");
     let status = decide(&observed, &memory, at(10_000)).status;
     let group = ObservedGroup {
+        external_address: None,
         id: 0,
         name: "orders-0".to_owned(),
         mode: cluster::Mode::Raft,

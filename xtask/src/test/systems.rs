@@ -77,6 +77,6 @@ pub(super) fn kubernetes(tally: &mut Tally, run_dir: &Path, full_length: bool) -
         tally.count(outcome.name, outcome.failure.as_deref());
         tally.add_time(outcome.name, outcome.took);
     }
-    tally.check("images are pushed to a registry", || registry::try_locally(&images::build()?));
+    tally.check("images are pushed to a registry", || registry::fill_local(&images::build()?).map(drop));
     Ok(())
 }

@@ -16,6 +16,7 @@ use clap::{Args, Subcommand};
 use mainstay_proto::tls::{AUTHORITIES_FILE, CHAIN_FILE, CertificateFiles, KEY_FILE};
 use serde_json::Value;
 
+use self::actions::Switch;
 use self::kubectl::{Kubectl, PortForward};
 use crate::connect::{Credentials, Discovered, Target};
 use crate::output::Format;
@@ -46,6 +47,22 @@ pub(crate) enum KubernetesCommand {
     },
     /// Let the operator restart all brokers, one after the other.
     Restart,
+    /// Stop one broker on Kubernetes and keep it stopped. A leader hands over first. Its pod and volume stay.
+    Fence {
+        pod: String,
+        #[arg(default_value = "on")]
+        switch: Switch,
+    },
+    /// Remove all pods of a cluster on Kubernetes, and keep their volumes.
+    Hibernate {
+        #[arg(default_value = "on")]
+        switch: Switch,
+    },
+    /// Keep the operator from changing a cluster. It still replaces lost leaders.
+    Pause {
+        #[arg(default_value = "on")]
+        switch: Switch,
+    },
     /// Save objects, events and logs of a cluster on Kubernetes for a bug report, without Secrets.
     Report {
         /// A new folder for the files.
@@ -74,17 +91,15 @@ impl Kubernetes {
         }
     }
 
-    pub(crate) async fn run(
-        &self,
-        command: KubernetesCommand,
-        target: Target,
-        format: Format,
-    ) -> anyhow::Result<()> {
+    pub(crate) async fn run(&self, command: KubernetesCommand, format: Format) -> anyhow::Result<()> {
         let cluster = self.find()?;
         match command {
             KubernetesCommand::Status => status::print(&cluster, format),
-            KubernetesCommand::Promote { pod } => actions::promote(&cluster, &pod, target, format).await,
+            KubernetesCommand::Promote { pod } => actions::promote(&cluster, &pod, format).await,
             KubernetesCommand::Restart => actions::restart(&cluster, format),
+            KubernetesCommand::Fence { pod, switch } => actions::fence(&cluster, &pod, switch, format),
+            KubernetesCommand::Hibernate { switch } => actions::hibernate(&cluster, switch, format),
+            KubernetesCommand::Pause { switch } => actions::pause(&cluster, switch, format),
             KubernetesCommand::Report { folder } => report::save(&cluster, &folder, format),
         }
     }
@@ -112,12 +127,11 @@ impl Cluster<'_> {
         let is_ready = |pod: &Value| {
             items(&pod["status"]["conditions"]).any(|one| one["type"] == "Ready" && one["status"] == "True")
         };
+        let is_fenced = |pod: &Value| pod["metadata"]["annotations"]["mainstay.dev/fenced"].is_string();
+        let is_deleted = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_string();
         let best =
-            pods.iter().min_by_key(|pod| (pod["metadata"]["deletionTimestamp"].is_string(), !is_ready(pod)));
-        self.connect_to(name(best.context("no broker runs: `status` says why")?), target)
-    }
-
-    fn connect_to(&self, pod: &str, target: &mut Target) -> anyhow::Result<PortForward> {
+            pods.iter().filter(|pod| !is_fenced(pod)).min_by_key(|pod| (is_deleted(pod), !is_ready(pod)));
+        let pod = name(best.context("no broker runs: `status` says why")?);
         let [token, certificate] =
             ["internal", "internal-tls"].map(|end| format!("{}-{end}", name(&self.object)));
         let administrator = self.object["status"]["administratorSecret"].as_str();

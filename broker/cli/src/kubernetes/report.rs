@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 use super::{Cluster, name};
 use crate::output::{Format, print_done};
 
-const KINDS: &str =
-    "brokergroups.mainstay.dev,statefulsets,pods,services,configmaps,persistentvolumeclaims,pdb";
+const KINDS: &str = "brokergroups.mainstay.dev,statefulsets,pods,services,configmaps,persistentvolumeclaims,pdb,networkpolicies";
 const TAIL: &str = "--tail=5000";
 
 pub(super) fn save(cluster: &Cluster<'_>, folder: &Path, format: Format) -> anyhow::Result<()> {

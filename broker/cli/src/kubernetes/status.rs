@@ -39,6 +39,9 @@ pub(super) fn print(cluster: &Cluster<'_>, format: Format) -> anyhow::Result<()>
         text(&spec["flush"]["type"]),
         text(&status["brokers"]),
     );
+    for group in items(&status["groups"]).filter(|group| group["externalAddress"].is_string()) {
+        heading += &format!("{} from outside: {}\n", text(&group["name"]), text(&group["externalAddress"]));
+    }
     if status["observedGeneration"] != object["metadata"]["generation"] {
         heading += "The operator has not seen the newest spec yet. If this stays, check that it runs.\n";
     }

@@ -50,7 +50,7 @@ impl Cluster {
     async fn start_broker(&mut self, number: usize, internal: TcpListener) -> Broker {
         let folder = tempfile::tempdir().unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let listen = Listen { client: any, classic: None, internal: any, http: any };
+        let listen = Listen { client: any, classic: None, external: None, internal: any, http: any };
         let mut config = Config::single(folder.path().join("data"), listen);
         config.cluster = "trio".to_owned();
         config.member = format!("trio-{number}");
@@ -63,7 +63,12 @@ impl Cluster {
             .enumerate()
             .map(|(number, address)| Member { name: format!("trio-{number}"), address: address.to_string() });
         let address = "trio.test:8081".to_owned();
-        config.groups = vec![BrokerGroup { id: GroupId::METADATA, address, members: members.collect() }];
+        config.groups = vec![BrokerGroup {
+            id: GroupId::METADATA,
+            address,
+            external_address: None,
+            members: members.collect(),
+        }];
         self.folders.push(folder);
         let ports = Ports::with_internal(&config, internal).await.unwrap();
         Broker::start(config, ports).await.unwrap()

@@ -105,8 +105,8 @@ fn groups(mut groups: Vec<file::Group>) -> Result<Vec<BrokerGroup>, ConfigError>
         }
     }
     let checked = |group: file::Group| {
-        let file::Group { id, address, members, .. } = group;
-        BrokerGroup { id: GroupId(id), address, members }
+        let file::Group { id, address, external_address, members, .. } = group;
+        BrokerGroup { id: GroupId(id), address, external_address, members }
     };
     let groups: Vec<_> = groups.into_iter().map(checked).collect();
     check_addresses(&groups)?;
@@ -122,6 +122,9 @@ pub(crate) fn check_addresses(groups: &[BrokerGroup]) -> Result<(), ConfigError>
             ConfigError::invalid(format!("groups[{}].{field}", group.id), problem)
         };
         host_and_port(&group.address).map_err(|problem| invalid("address", problem))?;
+        if let Some(address) = &group.external_address {
+            host_and_port(address).map_err(|problem| invalid("external_address", problem))?;
+        }
         if group.members.is_empty() {
             return Err(invalid("members", "must not be empty".to_owned()));
         }
@@ -238,6 +241,7 @@ fn listen(file: &file::Listen) -> Result<Listen, ConfigError> {
             Some("off") => None,
             Some(address) => Some(parse("listen.classic", address)?),
         },
+        external: file.external.as_deref().map(|address| parse("listen.external", address)).transpose()?,
         internal: parse("listen.internal", &file.internal)?,
         http: parse("listen.http", &file.http)?,
     })

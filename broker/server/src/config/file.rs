@@ -125,6 +125,8 @@ pub(super) struct Listen {
     pub(super) client: String,
     /// Classic clients, or `off`. The default is port 9876 if `client` has its default port.
     pub(super) classic: Option<String>,
+    /// Clients in another network, of both protocols.
+    pub(super) external: Option<String>,
     /// Replicas, operator and command line.
     pub(super) internal: String,
     /// Probes and metrics.
@@ -136,6 +138,7 @@ impl Default for Listen {
         Self {
             client: "0.0.0.0:8081".to_owned(),
             classic: None,
+            external: None,
             internal: "0.0.0.0:8082".to_owned(),
             http: "0.0.0.0:8080".to_owned(),
         }
@@ -249,6 +252,8 @@ pub(super) struct Group {
     pub(super) address: String,
     /// The same for classic clients. The default is the host of `address` with the port of `listen.classic`.
     pub(super) classic_address: Option<String>,
+    /// The same for clients of `listen.external`.
+    pub(super) external_address: Option<String>,
     /// The replicas, each with its name and the address of its internal port.
     pub(super) members: Vec<Member>,
 }

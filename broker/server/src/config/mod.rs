@@ -127,6 +127,8 @@ pub struct Listen {
     pub client: SocketAddr,
     /// `None` if classic clients are not served.
     pub classic: Option<SocketAddr>,
+    /// For clients of both protocols that get [`BrokerGroup::external_address`] in their routes.
+    pub external: Option<SocketAddr>,
     pub internal: SocketAddr,
     pub http: SocketAddr,
 }
@@ -173,6 +175,8 @@ pub struct BrokerGroup {
     pub id: GroupId,
     /// Host and port that clients get in routes.
     pub address: String,
+    /// The same for clients of the external port.
+    pub external_address: Option<String>,
     pub members: Vec<Member>,
 }
 
@@ -240,6 +244,7 @@ impl Config {
             groups: vec![BrokerGroup {
                 id: GroupId::METADATA,
                 address: listen.client.to_string(),
+                external_address: None,
                 members: vec![Member { name: member, address: listen.internal.to_string() }],
             }],
             initial_groups: None,

@@ -16,11 +16,21 @@ use tonic::transport::server::Connected;
 
 use super::CONNECTION_WINDOW;
 
+/// Where a client is, which decides the addresses in its routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Network {
+    /// In the network of the brokers.
+    Local,
+    /// It has come in by the external port.
+    External,
+}
+
 /// A connection that has completed its handshake.
 #[derive(Debug)]
 pub struct Connection {
     transport: Transport,
     peer: SocketAddr,
+    network: Network,
     pub(super) is_http2: bool,
     closing: Arc<CancellationToken>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -78,6 +88,7 @@ enum Transport {
 pub struct PeerInfo {
     pub address: SocketAddr,
     pub tls: bool,
+    pub network: Network,
     connection: ConnectionHandle,
     window: Arc<Semaphore>,
 }
@@ -111,7 +122,16 @@ impl Connection {
         let closing = Arc::<CancellationToken>::default();
         let closed = Box::pin((*closing).clone().cancelled_owned());
         let window = Arc::new(Semaphore::new(CONNECTION_WINDOW as usize / 2 / 1024));
-        Self { transport, peer, is_http2: true, closing, closed, window, _open: None }
+        Self {
+            transport,
+            peer,
+            network: Network::Local,
+            is_http2: true,
+            closing,
+            closed,
+            window,
+            _open: None,
+        }
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -121,10 +141,10 @@ impl Connection {
         }
     }
 
-    /// Counts the connection in `open` until it is closed.
-    pub(super) fn counted(self, open: &Arc<AtomicUsize>) -> Self {
+    /// Counts the client's connection in `open` until it is closed.
+    pub(super) fn of_client(self, network: Network, open: &Arc<AtomicUsize>) -> Self {
         open.fetch_add(1, Ordering::Relaxed);
-        Self { _open: Some(OpenConnection(Arc::clone(open))), ..self }
+        Self { network, _open: Some(OpenConnection(Arc::clone(open))), ..self }
     }
 }
 
@@ -135,6 +155,7 @@ impl Connected for Connection {
         PeerInfo {
             address: self.peer,
             tls: matches!(self.transport, Transport::Tls(_)),
+            network: self.network,
             connection: ConnectionHandle(Arc::downgrade(&self.closing)),
             window: Arc::clone(&self.window),
         }

@@ -1,4 +1,4 @@
-//! The ports for clients, each with TLS and plaintext. The classic port serves gRPC as well.
+//! The ports for clients, each with TLS and plaintext. The classic and the external port serve both protocols.
 
 mod accept;
 mod certificate;
@@ -27,7 +27,7 @@ use crate::spans;
 
 pub(crate) use accept::accept;
 pub(crate) use connection::ConnectionHandle;
-pub use connection::{Connection, PeerInfo};
+pub use connection::{Connection, Network, PeerInfo};
 pub use tls::{TlsError, TlsSource};
 
 /// Time for open calls to finish when the broker stops.
@@ -53,6 +53,7 @@ pub(crate) const DEAD_CONNECTION_TIMEOUT: Duration =
 pub struct ClientPort {
     listener: TcpListener,
     pub(crate) classic: Option<TcpListener>,
+    pub(crate) external: Option<TcpListener>,
     certificate: Arc<Certificate>,
     open: Arc<AtomicUsize>,
 }
@@ -78,7 +79,7 @@ impl ClientPort {
         let certificate = Arc::new(Certificate::load(tls)?);
         let listener =
             TcpListener::bind(address).await.map_err(|error| ListenError::Bind { address, error })?;
-        Ok(Self { listener, classic: None, certificate, open: Arc::default() })
+        Ok(Self { listener, classic: None, external: None, certificate, open: Arc::default() })
     }
 
     /// # Errors
@@ -103,21 +104,26 @@ impl ClientPort {
         budget: Budget,
         stop: CancellationToken,
     ) -> Result<(), tonic::transport::Error> {
-        let Self { listener, classic, certificate, open } = self;
+        let Self { listener, classic, external, certificate, open } = self;
         tokio::spawn(Arc::clone(&certificate).reload_on_change(stop.clone()));
         let tls = move |stream| certificate.acceptor().accept(stream);
-        let connections = |listener| {
-            accept(listener, tls.clone(), stop.clone()).map(|connection| connection.counted(&open))
+        let open = &open;
+        let connections = |listener: Option<TcpListener>, network| {
+            let accepted = listener.map(|listener| accept(listener, tls.clone(), stop.clone()));
+            stream::iter(accepted).flatten().map(move |connection| connection.of_client(network, open))
         };
         let classic_tasks = TaskTracker::new();
-        let others = stream::iter(classic.map(connections)).flatten().filter_map(|connection| {
+        let others =
+            stream::select(connections(classic, Network::Local), connections(external, Network::External));
+        let others = others.filter_map(|connection| {
             if connection.is_http2 {
                 return ready(Some(connection));
             }
             classic_tasks.spawn(serve_classic(connection));
             ready(None)
         });
-        let incoming = stream::select(connections(listener), others).map(io::Result::Ok);
+        let incoming =
+            stream::select(connections(Some(listener), Network::Local), others).map(io::Result::Ok);
         let server = Server::builder()
             .trace_fn(spans::of_call)
             .initial_stream_window_size(STREAM_WINDOW)

@@ -115,7 +115,12 @@ impl ClusterAddresses {
 fn broker_group((id, group): (GroupId, GroupAddresses)) -> BrokerGroup {
     let members = group.members.into_iter();
     let members = members.map(|broker| Member { name: broker.member, address: broker.address });
-    BrokerGroup { id, address: group.address, members: members.collect() }
+    BrokerGroup {
+        id,
+        address: group.address,
+        external_address: group.external_address,
+        members: members.collect(),
+    }
 }
 
 /// Changes the addresses. Everybody else watches them.
@@ -194,7 +199,7 @@ mod tests {
         let local: SocketAddr = "127.0.0.1:8081".parse().unwrap();
         Arc::new(Config::single(
             "/data".into(),
-            Listen { client: local, classic: None, internal: local, http: local },
+            Listen { client: local, classic: None, external: None, internal: local, http: local },
         ))
     }
 

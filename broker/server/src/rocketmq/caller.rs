@@ -11,7 +11,7 @@ use tonic::metadata::{KeyAndValueRef, MetadataMap, MetadataValue};
 use super::auth::Session;
 use super::clients::ClientKey;
 use super::refusal::{Checked, Refusal};
-use crate::listen::ConnectionHandle;
+use crate::listen::{ConnectionHandle, Network};
 
 /// How often a call was forwarded between brokers.
 const HOPS_HEADER: &str = "x-mainstay-hops";
@@ -74,6 +74,7 @@ pub(crate) struct Caller {
     pub(crate) hops: u32,
     /// The client's connection, if it is connected to this broker.
     pub(crate) connection: Option<ConnectionHandle>,
+    pub(crate) network: Network,
     /// The authenticated user, if this broker has checked the signature.
     pub(crate) session: Option<Session>,
 }
@@ -93,6 +94,7 @@ impl Caller {
             timeout: text(TIMEOUT_HEADER).and_then(parse_timeout),
             hops,
             connection: None,
+            network: Network::Local,
             session: None,
             metadata,
         }

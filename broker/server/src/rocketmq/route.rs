@@ -3,11 +3,12 @@
 //! Invariants that clients rely on: every broker id is 0, there is exactly one address with its scheme, the permission
 //! is READ_WRITE, and the accepted message types are set.
 
+use std::borrow::Cow;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use mainstay_messaging::Topic;
 use mainstay_proto::rocketmq::{
-    Address, AddressScheme, Assignment, Broker, ClientType, Endpoints, MessageQueue, Permission,
+    Address, AddressScheme, Assignment, Broker, ClientType, Code, Endpoints, MessageQueue, Permission,
     QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse, Resource,
 };
 use mainstay_record::GroupId;
@@ -16,8 +17,9 @@ use super::ClientApi;
 use super::caller::Caller;
 use super::forward::CallError;
 use super::message_type::accepted_types;
-use super::refusal::ok;
+use super::refusal::{Checked, Refusal, ok};
 use crate::config::{BrokerGroup, Config};
+use crate::listen::Network;
 
 /// Queue id that stands for any queue of a broker.
 const ANY_QUEUE: i32 = -1;
@@ -36,8 +38,9 @@ impl ClientApi {
             self.inner.producers.record_topic(client, topic.name.as_str());
         }
         let name = request.topic.clone().unwrap_or_default();
-        let (config, addresses) = (&self.inner.config, self.inner.cluster.addresses());
-        let message_queues = queues(config, addresses.routed(), &topic, &name, request.endpoints.as_ref());
+        let addresses = self.inner.cluster.addresses();
+        let groups = seen_from(caller.network, addresses.routed())?;
+        let message_queues = queues(&self.inner.config, &groups, &topic, &name, request.endpoints.as_ref());
         Ok(QueryRouteResponse { status: Some(ok()), message_queues })
     }
 
@@ -50,9 +53,29 @@ impl ClientApi {
         self.inner.catalog.group_name(request.group.as_ref())?;
         let topic = self.inner.catalog.topic(request.topic.as_ref(), caller.deadline()).await?;
         let name = request.topic.clone().unwrap_or_default();
-        let (config, addresses) = (&self.inner.config, self.inner.cluster.addresses());
-        let assignments = assignments(config, addresses.routed(), &topic, &name, request.endpoints.as_ref());
+        let addresses = self.inner.cluster.addresses();
+        let groups = seen_from(caller.network, addresses.routed())?;
+        let assignments = assignments(&self.inner.config, &groups, &topic, &name, request.endpoints.as_ref());
         Ok(QueryAssignmentResponse { status: Some(ok()), assignments })
+    }
+}
+
+/// The groups with the addresses that a client in this network can reach.
+///
+/// # Errors
+/// When a group has no such address. Clients then keep their last route, while a route without the group would hide
+/// its messages.
+pub(super) fn seen_from(network: Network, groups: &[BrokerGroup]) -> Checked<Cow<'_, [BrokerGroup]>> {
+    let external = |group: &BrokerGroup| match &group.external_address {
+        Some(address) => Ok(BrokerGroup { address: address.clone(), ..group.clone() }),
+        None => {
+            let problem = format!("broker group {} has no external address yet", group.id);
+            Err(Refusal::new(Code::InternalServerError, problem))
+        }
+    };
+    match network {
+        Network::Local => Ok(Cow::Borrowed(groups)),
+        Network::External => groups.iter().map(external).collect(),
     }
 }
 
@@ -162,7 +185,7 @@ mod tests {
         let local: SocketAddr = "127.0.0.1:8081".parse().unwrap();
         Config::single(
             PathBuf::from("/nowhere"),
-            Listen { client: local, classic: None, internal: local, http: local },
+            Listen { client: local, classic: None, external: None, internal: local, http: local },
         )
     }
 
@@ -170,6 +193,7 @@ mod tests {
         let group = |id| BrokerGroup {
             id: GroupId(id),
             address: format!("orders-{id}.ns.svc:8081"),
+            external_address: None,
             members: (0..3)
                 .map(|m| Member { name: format!("orders-{id}-{m}"), address: "h:8082".into() })
                 .collect(),

@@ -236,3 +236,33 @@ fn damaged_files_are_reported_and_not_changed() {
     let said = fails(dev(&data), 1);
     assert!(said.contains("holds a log, but its file 'node' is gone"), "{said}");
 }
+
+#[test]
+fn a_fenced_broker_leaves_its_data_folder_alone_until_the_fence_is_lifted() {
+    let folder = tempfile::tempdir().unwrap();
+    let [data, file, fence] = ["data", "broker.toml", "fenced"].map(|name| folder.path().join(name));
+    let config = format!(
+        "cluster = 'c'\ngroup = 0\nmember = 'c-0-1'\ndata = '{}'\n[replication]\nmode = 'none'\n\
+         [listen]\nclient = '127.0.0.1:0'\ninternal = '127.0.0.1:0'\nhttp = '127.0.0.1:0'\n\
+         [[groups]]\nid = 0\naddress = 'c:1'\nmembers = [{{ name = 'c-0-1', address = 'c:2' }}]\n",
+        data.display()
+    );
+    fs::write(&file, config).unwrap();
+    fs::write(&fence, "c-0-0\nc-0-1\n").unwrap();
+    let mut child = program().args(["run", "--config"]).arg(&file).stderr(Stdio::piped()).spawn().unwrap();
+    let (sender, lines) = std::sync::mpsc::channel();
+    let log = BufReader::new(child.stderr.take().unwrap());
+    std::thread::spawn(move || log.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    let broker = Running { child, line: String::new() };
+    let until =
+        |text: &str| while !lines.recv_timeout(Duration::from_secs(60)).expect(text).contains(text) {};
+
+    until("not starting");
+    assert!(!data.exists());
+    fs::write(&fence, "c-0-0\nc-0-10\n").unwrap();
+    until("role changed");
+    fs::write(&fence, "c-0-1\n").unwrap();
+    until("not starting");
+    mainstay_storage::DataFolder::open(&mainstay_storage::RealFileSystem, &data).expect("is not locked");
+    assert_eq!(broker.terminate(), Some(0));
+}

@@ -88,6 +88,51 @@ spec:
                   Settings that have a field of their own in this resource are refused here.
                 maxProperties: 64
                 type: object
+              external:
+                description: "Access from outside of Kubernetes. Absent: none."
+                nullable: true
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: >-
+                      Annotations of the Services. `{group}` in a value stands for the number of the
+                      broker group.
+                    type: object
+                  host:
+                    description: |-
+                      Host name or IPv4 address that clients get in routes. `{group}` stands for the number of the broker group.
+                      Absent: that of the load balancer. The other types need it.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  loadBalancerClass:
+                    description: As in a Service.
+                    nullable: true
+                    type: string
+                  loadBalancerSourceRanges:
+                    description: As in a Service.
+                    items:
+                      type: string
+                    type: array
+                  port:
+                    description: |-
+                      Port that clients get in routes. LoadBalancer: 8081 by default. NodePort: that of group 0, and the others follow;
+                      by default Kubernetes chooses. ClusterIP: that of the gateway, 443 by default.
+                    format: int32
+                    maximum: 65535.0
+                    minimum: 1.0
+                    type: integer
+                  type:
+                    description: LoadBalancer, NodePort, or ClusterIP behind your own gateway.
+                    enum:
+                    - LoadBalancer
+                    - NodePort
+                    - ClusterIP
+                    type: string
+                required:
+                - type
+                type: object
               failover:
                 default:
                   delay: 0s
@@ -175,6 +220,39 @@ spec:
                   rule: "!has(self.secretName) || self.secretName.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$')"
                 - message: internal.secretName is for internal.authentication MutualTls only
                   rule: "!has(self.secretName) || !has(self.authentication) || self.authentication == 'MutualTls'"
+              networkPolicy:
+                default:
+                  enabled: true
+                description: Which pods may connect to the brokers.
+                properties:
+                  administrators:
+                    description: >-
+                      Who may use the internal port, besides the brokers of this cluster and the
+                      operator.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                  clients:
+                    description: "Who may use the ports for clients. Empty: everybody."
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                  enabled:
+                    default: true
+                    description: Whether the operator creates it.
+                    type: boolean
+                  metrics:
+                    description: "Who may read metrics. Empty: everybody."
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                type: object
               pod:
                 default: {}
                 description: >-
@@ -522,6 +600,10 @@ spec:
                       format: int64
                       nullable: true
                       type: integer
+                    externalAddress:
+                      description: Host and port for clients outside of Kubernetes.
+                      nullable: true
+                      type: string
                     id:
                       format: int32
                       type: integer

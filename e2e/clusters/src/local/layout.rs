@@ -11,6 +11,8 @@ use crate::image;
 
 /// The address of the control plane, the DNS server and the clients on the host.
 pub(super) const CONTROL_ADDRESS: &str = "10.200.0.1";
+pub(super) const OUTSIDE_ADDRESS: &str = "10.200.0.2";
+const OUTSIDE: &str = "-outside";
 pub(super) const API_SERVER: &str = "https://10.200.0.1:6443";
 pub(super) const SERVICE_RANGE: &str = "10.96.0.0/16";
 /// The first address of [`SERVICE_RANGE`], which Kubernetes gives to the Service of the API server.
@@ -56,9 +58,15 @@ impl Layout {
         self.name.clone()
     }
 
+    /// The network namespace of clients outside of the cluster.
+    pub(super) fn outside_network(&self) -> String {
+        format!("{}{OUTSIDE}", self.name)
+    }
+
     /// Whether a network namespace or a top-level control group belongs to this cluster.
     pub(super) fn owns(&self, name: &str) -> bool {
-        name.strip_prefix(&self.name).is_some_and(|rest| rest.is_empty() || rest.starts_with("-node"))
+        name.strip_prefix(&self.name)
+            .is_some_and(|rest| rest.is_empty() || rest == OUTSIDE || rest.starts_with("-node"))
     }
 
     pub(super) fn node_network(&self, node: &str) -> String {

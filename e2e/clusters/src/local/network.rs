@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::layout::{CONTROL_ADDRESS, Layout, Node, SERVICE_RANGE};
+use super::layout::{CONTROL_ADDRESS, Layout, Node, OUTSIDE_ADDRESS, SERVICE_RANGE};
 use crate::command;
 
 const BRIDGE: &str = "bridge";
@@ -22,6 +22,8 @@ pub(super) fn create(layout: &Layout, nodes: &[Node]) -> Result<()> {
     // This route only lets packets for Services pass the route lookup. Then the rules of kube-proxy replace their
     // destination by a pod. On the nodes, the default route has the same effect.
     ip(&["-n", &control, "route", "add", SERVICE_RANGE, "dev", BRIDGE])?;
+    // It gets no routes, so it reaches only the nodes.
+    connect(layout, &layout.outside_network(), "outside", OUTSIDE_ADDRESS)?;
     for node in nodes {
         create_node(layout, node).with_context(|| format!("connect {}", node.name()))?;
     }
@@ -35,30 +37,25 @@ pub(super) fn create(layout: &Layout, nodes: &[Node]) -> Result<()> {
 }
 
 fn create_node(layout: &Layout, node: &Node) -> Result<()> {
-    let (control, network) = (layout.control_network(), node.global_name());
-    ip(&["netns", "add", &network])?;
-    ip(&["-n", &network, "link", "set", "lo", "up"])?;
-    // Both ends are created directly in their namespaces, so the network of the machine never changes.
-    ip(&[
-        "link",
-        "add",
-        "name",
-        &node.name(),
-        "netns",
-        &control,
-        "type",
-        "veth",
-        "peer",
-        "name",
-        "eth0",
-        "netns",
-        &network,
-    ])?;
-    ip(&["-n", &control, "link", "set", &node.name(), "master", BRIDGE, "up"])?;
-    ip(&["-n", &network, "address", "add", &format!("{}/24", node.address()), "dev", "eth0"])?;
-    ip(&["-n", &network, "link", "set", "eth0", "up"])?;
+    let network = node.global_name();
+    connect(layout, &network, &node.name(), &node.address())?;
     ip(&["-n", &network, "route", "add", "default", "via", CONTROL_ADDRESS])?;
     forward_packets(&network)
+}
+
+/// Creates a namespace, and connects it to the bridge by a link with this name.
+fn connect(layout: &Layout, network: &str, link: &str, address: &str) -> Result<()> {
+    let control = layout.control_network();
+    ip(&["netns", "add", network])?;
+    ip(&["-n", network, "link", "set", "lo", "up"])?;
+    // Both ends are created directly in their namespaces, so the network of the machine never changes.
+    ip(&[
+        "link", "add", "name", link, "netns", &control, "type", "veth", "peer", "name", "eth0", "netns",
+        network,
+    ])?;
+    ip(&["-n", &control, "link", "set", link, "master", BRIDGE, "up"])?;
+    ip(&["-n", network, "address", "add", &format!("{address}/24"), "dev", "eth0"])?;
+    ip(&["-n", network, "link", "set", "eth0", "up"])
 }
 
 /// Connects a node to the bridge, or disconnects it.

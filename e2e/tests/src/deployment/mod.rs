@@ -73,6 +73,7 @@ impl<'w> Deployment<'w> {
         cluster.kubectl(&["create", "namespace", namespace])?;
         let label = "pod-security.kubernetes.io/enforce=restricted";
         cluster.kubectl(&["label", "namespace", namespace, label])?;
+        cluster.apply(&admit_command_line(namespace))?;
         let manifest_file = world.results().join(format!("{namespace}.yaml"));
         fs::write(&manifest_file, manifest)?;
         let path = manifest_file.to_str().context("the results' path is not text")?;
@@ -382,6 +383,21 @@ impl<'w> Deployment<'w> {
         cluster.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"])?;
         cluster.recycle_volumes()
     }
+}
+
+/// A NetworkPolicy that lets the command line use the internal port. It runs in the network of a node, not in a pod.
+fn admit_command_line(namespace: &str) -> String {
+    format!(
+        "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{name: command-line, namespace: {namespace}}}
+spec:
+  podSelector: {{}}
+  ingress:
+    - ports: [{{port: 8082}}]
+      from: [{{ipBlock: {{cidr: 0.0.0.0/0, except: [10.244.0.0/16]}}}}]
+"
+    )
 }
 
 /// The names of all brokers that a `BrokerCluster` asks for.

@@ -5,11 +5,13 @@ mod bad_specs;
 mod certificates;
 mod declarations;
 mod group_changes;
+mod installation;
 mod leader_killed;
 mod maintenance;
 mod mode_changes;
 mod monitoring;
 mod operator_down;
+mod outside;
 mod plugin;
 mod problems;
 mod repairs;
@@ -65,6 +67,11 @@ impl Scenario {
         self.name == upgrade::SCENARIO.name
     }
 
+    /// Whether it needs [`World::registry`].
+    pub fn needs_registry(&self) -> bool {
+        self.name == installation::SCENARIO.name
+    }
+
     /// The namespace for the scenario's deployment.
     pub(crate) fn namespace(&self) -> String {
         namespace(self.name)
@@ -81,6 +88,7 @@ pub fn all() -> &'static [Scenario] {
     &[
         volume_changes::SCENARIO,
         group_changes::SCENARIO,
+        plugin::SCENARIO,
         leader_killed::RAFT,
         leader_killed::SYNC,
         rolling_restart::SCENARIO,
@@ -94,12 +102,13 @@ pub fn all() -> &'static [Scenario] {
         certificates::SCENARIO,
         repairs::SCENARIO,
         problems::SCENARIO,
-        plugin::SCENARIO,
+        outside::SCENARIO,
         monitoring::SCENARIO,
         declarations::SCENARIO,
         certificates::LOST,
         maintenance::SCENARIO,
         upgrade::SCENARIO,
+        installation::SCENARIO,
         token_changed::SCENARIO,
         bad_specs::SCENARIO,
         two_operators::SCENARIO,
@@ -110,7 +119,12 @@ pub fn all() -> &'static [Scenario] {
 
 /// The scenarios of a short test run. The others take minutes each, and nothing can run beside them.
 pub fn short() -> Vec<Scenario> {
-    let long = [certificates::LOST.name, maintenance::SCENARIO.name, upgrade::SCENARIO.name];
+    let long = [
+        certificates::LOST.name,
+        maintenance::SCENARIO.name,
+        upgrade::SCENARIO.name,
+        installation::SCENARIO.name,
+    ];
     all().iter().filter(|scenario| !long.contains(&scenario.name)).copied().collect()
 }
 

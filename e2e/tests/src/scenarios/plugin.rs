@@ -2,21 +2,20 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
+use mainstay_checker::{Moment, Options};
 use mainstay_clusters::{output, wait_until};
 
 use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
 use crate::changes::CHANGE_TIMEOUT;
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, condition};
 use crate::traffic::{Traffic, TrafficOptions};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "plugin",
-    description: "Async, three replicas: kubectl mainstay shows, sends, promotes, reports and restarts",
+    description: "Async, three replicas: kubectl mainstay promotes, fences, pauses, restarts and hibernates",
     scope: Scope::Namespace,
     run,
 };
@@ -66,30 +65,71 @@ fn run(world: &World) -> Result<()> {
     let mut traffic = Traffic::start(&deployment, &options)?;
     traffic.wait_acknowledged(20, ROLLOUT)?;
 
-    promote(&plugin)?;
+    let leader = promote(&plugin)?;
     check_report(&plugin)?;
-    let before = deployment.processes()?;
-    plugin.run("restart")?;
-    wait_until("all brokers to restart", CHANGE_TIMEOUT, || {
-        Ok((!deployment.processes()?.is_disjoint(&before)).then(|| "some have not".into()))
-    })?;
-    deployment.wait_ready(CHANGE_TIMEOUT)?;
-    ensure_clean(&traffic.finish(&Options::default())?.0, 100)?;
+    fence(&plugin, &leader)?;
+    restart_after_a_pause(&plugin)?;
+    let stopped = Moment::now();
+    hibernate(&plugin)?;
+    traffic.wait_acknowledged_after(Moment::now(), ROLLOUT)?;
+    ensure_clean(&traffic.finish(&Options { leader_lost: vec![stopped], ..Options::default() })?.0, 100)?;
     deployment.remove()
 }
 
-fn promote(plugin: &Plugin<'_>) -> Result<()> {
-    let brokers = plugin.deployment.brokers()?;
-    let follower =
-        &brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?.member;
+/// Returns the new leader.
+fn promote(plugin: &Plugin<'_>) -> Result<String> {
+    let mut brokers = plugin.deployment.brokers()?.into_iter();
+    let follower = brokers.find(|broker| broker.role == "follower").context("no broker follows")?.member;
     plugin.run(&format!("promote {follower}"))?;
-    let mut status = String::new();
-    wait_until("the status to show the new leader", Duration::from_secs(30), || {
-        status = plugin.run("status")?;
-        let leads = |line: &str| line.trim_start().starts_with(follower) && line.contains("Leader");
-        Ok((!status.lines().any(leads)).then(|| status.clone()))
-    })?;
+    let status = plugin.run("status")?;
     println!("$ kubectl mainstay status\n{status}");
+    let leads = |line: &str| line.trim_start().starts_with(&follower) && line.contains("Leader");
+    ensure!(
+        status.lines().any(leads) && !status.contains("Last failover"),
+        "this is no planned change: {status}"
+    );
+    Ok(follower)
+}
+
+fn fence(plugin: &Plugin<'_>, leader: &str) -> Result<()> {
+    let deployment = plugin.deployment;
+    plugin.run(&format!("fence {leader}"))?;
+    deployment.wait_problem("Ready", "Fenced", &[&format!("{leader} is fenced")])?;
+    deployment.delete_until_replaced(&format!("pod/{leader}"), &[], ROLLOUT)?;
+    wait_until("the new pod to be fenced", ROLLOUT, || {
+        let log = deployment.kubectl(&["logs", leader]).unwrap_or_default();
+        Ok((!log.contains("fenced by an administrator; not starting")).then_some(log))
+    })?;
+    plugin.run("message send notes meanwhile")?;
+    println!("$ kubectl mainstay status\n{}", plugin.run("status")?);
+    plugin.run(&format!("fence {leader} off"))?;
+    deployment.wait_ready(CHANGE_TIMEOUT).map(drop)
+}
+
+fn restart_after_a_pause(plugin: &Plugin<'_>) -> Result<()> {
+    let deployment = plugin.deployment;
+    let before = deployment.processes()?;
+    plugin.run("pause")?;
+    plugin.run("restart")?;
+    deployment.wait_problem("Ready", "Paused", &[])?;
+    let template = deployment.get("statefulset/orders-0")?["spec"]["template"].to_string();
+    ensure!(!template.contains("restart-at"), "the restart has begun during the pause");
+    plugin.run("pause off")?;
+    wait_until("all brokers to restart", CHANGE_TIMEOUT, || {
+        Ok((!deployment.processes()?.is_disjoint(&before)).then(|| "some have not".into()))
+    })?;
+    deployment.wait_ready(CHANGE_TIMEOUT).map(drop)
+}
+
+fn hibernate(plugin: &Plugin<'_>) -> Result<()> {
+    let deployment = plugin.deployment;
+    plugin.run("hibernate")?;
+    deployment.wait_problem("Ready", "Hibernated", &["have stopped"])?;
+    ensure!(deployment.processes()?.is_empty(), "pods are left");
+    plugin.run("hibernate off")?;
+    deployment.wait_ready(CHANGE_TIMEOUT)?;
+    let quarantined = condition(&deployment.get("brokercluster/orders")?, "Quarantined");
+    ensure!(quarantined.is_null(), "the hibernation has cost messages: {quarantined}");
     Ok(())
 }
 

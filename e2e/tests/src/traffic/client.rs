@@ -1,6 +1,5 @@
 //! The process of one test client. It is killed when it is dropped.
 
-use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::path::PathBuf;
@@ -74,31 +73,19 @@ impl Client {
                 _ => {}
             }
         }
-        let program = world.client_launcher();
-        let mut command = client_command(deployment, node, program.as_os_str())?;
-        if endpoint != deployment.endpoint() {
-            // The route names all brokers of the group, but this client must know only one address.
-            let hosts = world.results().join(format!("{name}.hosts"));
-            std::fs::write(&hosts, deployment.hosts_file(endpoint))?;
-            command.env("CLIENT_HOSTS", hosts);
-        }
+        let (mut command, endpoint) = launcher(deployment, options, endpoint, node, &name)?;
         if world.precision != Precision::Rough {
             // A client with a lower priority would report its own wait for a processor as a pause.
             command.env("MAINSTAY_CLIENT_NICE", "0");
         }
         command.arg(options.language);
-        let endpoint = &if options.language.starts_with("classic-") {
-            endpoint.replace(":8081", ":9876")
-        } else {
-            endpoint.to_owned()
-        };
         if let Some(user) = &options.user {
             command.args(user.options()?);
         }
         command
             .args([
                 "--endpoints",
-                endpoint,
+                &endpoint,
                 "--topic",
                 &options.topic,
                 "--group",
@@ -187,12 +174,34 @@ impl Drop for Client {
     }
 }
 
-fn client_command(deployment: &Deployment<'_>, node: Option<&str>, program: &OsStr) -> Result<Command> {
-    let cluster = deployment.world().cluster();
-    match node {
-        Some(node) => cluster.client_command_on(node, program),
-        None => cluster.client_command(program),
+/// The command that starts a client in its network, and the address for this client.
+fn launcher(
+    deployment: &Deployment<'_>,
+    options: &TrafficOptions,
+    endpoint: &str,
+    node: Option<&str>,
+    name: &str,
+) -> Result<(Command, String)> {
+    let world = deployment.world();
+    let (cluster, program) = (world.cluster(), world.client_launcher().into_os_string());
+    let mut command = match (&options.outside, node) {
+        (Some(_), _) => cluster.client_command_outside(&program)?,
+        (None, Some(node)) => cluster.client_command_on(node, &program)?,
+        (None, None) => cluster.client_command(&program)?,
+    };
+    // The route names all brokers of the group, but a client with an address of its own must know only that one.
+    let hosts = (endpoint != deployment.endpoint()).then(|| deployment.hosts_file(endpoint));
+    let (hosts, endpoint) = match &options.outside {
+        Some(outside) => (Some(outside.hosts.clone()), outside.endpoint.clone()),
+        None if options.language.starts_with("classic-") => (hosts, endpoint.replace(":8081", ":9876")),
+        None => (hosts, endpoint.to_owned()),
+    };
+    if let Some(hosts) = hosts {
+        let file = world.results().join(format!("{name}.hosts"));
+        std::fs::write(&file, hosts)?;
+        command.env("CLIENT_HOSTS", file);
     }
+    Ok((command, endpoint))
 }
 
 fn terminate(child: &Child) -> Result<()> {

@@ -41,6 +41,16 @@ pub struct TrafficOptions {
     pub language: &'static str,
     /// The user for producer and consumer, if the brokers require credentials.
     pub user: Option<Credentials>,
+    /// `None` for clients in the network of the cluster.
+    pub outside: Option<Outside>,
+}
+
+/// What clients outside of the cluster know.
+#[derive(Debug, Clone)]
+pub struct Outside {
+    pub endpoint: String,
+    /// Their `/etc/hosts`.
+    pub hosts: String,
 }
 
 impl Default for TrafficOptions {
@@ -54,6 +64,7 @@ impl Default for TrafficOptions {
             order: Order::Concurrent,
             language: "python",
             user: None,
+            outside: None,
         }
     }
 }

@@ -27,6 +27,7 @@ pub(super) fn group(plan: &Plan, id: u32, brokers: u32, domain: &str) -> GroupAd
     let service = if brokers > 1 { names::brokers(cluster, id) } else { names::group(cluster, id) };
     GroupAddresses {
         address: format!("{service}.{namespace}.svc.{domain}:{}", names::CLIENT_PORT),
+        external_address: plan.external_addresses.get(&id).cloned(),
         members: (0..brokers).map(broker).collect(),
         departure: plan.departure.filter(|(leaving, _)| *leaving == id).map(|(_, departure)| departure),
     }

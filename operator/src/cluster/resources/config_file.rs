@@ -44,6 +44,7 @@ struct File {
 #[derive(Serialize)]
 struct Listen {
     client: String,
+    external: Option<String>,
     internal: String,
     http: String,
 }
@@ -102,6 +103,7 @@ pub fn render(plan: &Plan, group: u32, pods: u32, domain: &str) -> Result<Config
         data: DATA_FOLDER,
         listen: Listen {
             client: all_interfaces(names::CLIENT_PORT),
+            external: plan.spec.external.as_ref().map(|_| all_interfaces(names::EXTERNAL_PORT)),
             internal: all_interfaces(names::INTERNAL_PORT),
             http: all_interfaces(names::HTTP_PORT),
         },

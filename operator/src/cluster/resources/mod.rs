@@ -3,13 +3,16 @@
 //! Errors in a spec are found here, before any object is changed. The same spec gives the same objects in every version
 //! of the operator.
 
+pub mod actions;
 pub mod addresses;
 pub mod client_services;
 pub mod config_file;
 pub mod config_map;
 pub mod credentials;
+pub mod external;
 pub mod groups;
 pub mod members;
+pub mod network_policy;
 pub mod objects;
 mod pod_settings;
 pub mod quantity;
@@ -23,6 +26,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use mainstay_crds::{
     BrokerClusterSpec, BrokerGroup, BrokerGroupSpec,
+    actions::GroupActions,
     cluster::{MAX_REPLICAS, Mode},
     group::Departure,
 };
@@ -75,6 +79,10 @@ pub struct Plan {
     pub mode: Mode,
     /// The members of the existing broker groups, by their numbers.
     pub members: BTreeMap<u32, Members>,
+    /// The addresses for external clients, by the numbers of the groups that have one.
+    pub external_addresses: BTreeMap<u32, String>,
+    /// The last restart that an administrator has asked for.
+    pub restart_at: Option<String>,
     pub ack_timeout: Duration,
     pub flush_timeout: Duration,
     pub flush_interval: Duration,
@@ -148,6 +156,7 @@ impl Plan {
         let retention = retention::read(&spec.storage.retention, &mut errors);
         let settings = settings::read(&spec.config, &mut errors);
         pod_settings::check(&spec.pod, &mut errors);
+        external::check(&spec, &mut errors);
         if let Some(size) = retention.size
             && size < settings::segment_bytes(&settings)
         {
@@ -171,6 +180,8 @@ impl Plan {
             credentials: MountedCredentials::next(&spec.internal, &[]),
             mode,
             members: BTreeMap::new(),
+            external_addresses: BTreeMap::new(),
+            restart_at: None,
             ack_timeout,
             flush_timeout,
             flush_interval,
@@ -197,7 +208,7 @@ impl Plan {
         self.members.get(&group).copied().unwrap_or_else(|| Members::new(self.spec.replicas, None))
     }
 
-    /// The spec of the group's `BrokerGroup`, without addresses.
+    /// The spec of the group's `BrokerGroup`, without addresses and actions.
     pub fn group_spec(&self, group: u32) -> BrokerGroupSpec {
         BrokerGroupSpec {
             cluster: self.identity.name.clone(),
@@ -206,6 +217,7 @@ impl Plan {
             mode: self.mode,
             min_in_sync: self.spec.min_in_sync(),
             addresses: None,
+            actions: GroupActions::default(),
             failover_delay: config_file::duration(self.failover_delay),
         }
     }

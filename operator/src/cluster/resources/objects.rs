@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 use super::{Identity, Plan, addresses};
 use crate::names;
 
+type Labels = std::collections::BTreeMap<String, String>;
+
 /// An object to apply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {
@@ -19,6 +21,7 @@ pub enum Kind {
     Service,
     Endpoints,
     ConfigMap,
+    NetworkPolicy,
     PodDisruptionBudget,
     StatefulSet,
     BrokerGroup,
@@ -31,6 +34,7 @@ impl Kind {
             Kind::Service => ("", "v1", "Service", "services"),
             Kind::Endpoints => ("", "v1", "Endpoints", "endpoints"),
             Kind::ConfigMap => ("", "v1", "ConfigMap", "configmaps"),
+            Kind::NetworkPolicy => ("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies"),
             Kind::PodDisruptionBudget => ("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets"),
             Kind::StatefulSet => ("apps", "v1", "StatefulSet", "statefulsets"),
             Kind::BrokerGroup => {
@@ -41,11 +45,15 @@ impl Kind {
 }
 
 impl Object {
-    pub(super) fn new(
-        plan: &Plan,
+    pub(super) fn new(plan: &Plan, kind: Kind, name: String, labels: Labels, rest: Value) -> Self {
+        Self::owned_by(&plan.identity, kind, name, labels, rest)
+    }
+
+    pub(super) fn owned_by(
+        identity: &Identity,
         kind: Kind,
         name: String,
-        labels: std::collections::BTreeMap<String, String>,
+        labels: Labels,
         rest: Value,
     ) -> Self {
         let (group, version, kind_name, _) = kind.api();
@@ -55,9 +63,9 @@ impl Object {
             "kind": kind_name,
             "metadata": {
                 "name": name,
-                "namespace": plan.identity.namespace,
+                "namespace": identity.namespace,
                 "labels": labels,
-                "ownerReferences": [owner(&plan.identity)],
+                "ownerReferences": [owner(identity)],
             },
         });
         if let (Some(body), Value::Object(rest)) = (body.as_object_mut(), rest) {

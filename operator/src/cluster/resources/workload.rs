@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use kube::{ResourceExt, core::DynamicObject};
-use mainstay_crds::cluster::PullPolicy;
+use mainstay_crds::{actions::RESTART_AT, cluster::PullPolicy};
 use serde_json::{Value, json};
 
 use super::{
     Plan, config_file,
     config_map::{Configuration, digest},
+    external,
     objects::{Kind, Object, initial_groups, selector},
     pod_settings,
     revisions::{self, EqualRevisions, Unobserved},
@@ -44,6 +45,7 @@ pub struct Existing {
     pub foreign_annotations: BTreeMap<String, String>,
     pub replicas: Option<u32>,
     pub has_classic_address: bool,
+    pub mounts_fence: bool,
     /// The revision of its pod template, once the StatefulSet controller has observed that.
     pub revision: Option<String>,
     pub equal_revisions: EqualRevisions,
@@ -94,6 +96,7 @@ impl Existing {
                 .into_iter()
                 .flatten()
                 .any(|variable| variable["name"] == CLASSIC_ADDRESS),
+            mounts_fence: sources.into_iter().flatten().any(|source| source["configMap"]["optional"] == true),
             revision: revisions::newest(stateful_set),
             equal_revisions: EqualRevisions::read(stateful_set.annotations()),
             volume_claim_templates: Some(spec["volumeClaimTemplates"].clone()).filter(Value::is_array),
@@ -119,6 +122,8 @@ pub fn stateful_set(
     let of_spec = &plan.spec.pod.annotations;
     let mut foreign = existing.foreign_annotations.clone();
     foreign.retain(|key, _| !of_spec.contains_key(key));
+    // It stays like a foreign one when the cluster loses it, because its removal would restart the brokers.
+    foreign.extend(plan.restart_at.iter().map(|at| (RESTART_AT.to_owned(), at.clone())));
     let restart_digest = digest(&json!([restart_key, foreign]).to_string());
     // Pods of a template that `kubectl rollout undo` has brought back may need another configuration.
     let own_digest = existing.digest.as_ref().filter(|_| existing.digest == existing.written_digest);
@@ -149,9 +154,13 @@ pub fn stateful_set(
     for (key, value) in &foreign {
         object.body["spec"]["template"]["metadata"]["annotations"][key] = json!(value);
     }
-    // Pods of an older operator get it with their next image, which restarts them anyway.
-    if existing.has_classic_address || existing.image.as_deref() != Some(image) {
+    // Pods of an older operator get these with their next image, which restarts them anyway.
+    let has_new_image = existing.image.as_deref() != Some(image);
+    if existing.has_classic_address || has_new_image {
         add_classic_address(plan, &mut object.body["spec"]["template"]);
+    }
+    if existing.mounts_fence || has_new_image {
+        mount_fence(cluster, &mut object.body["spec"]["template"]);
     }
     Ok(object)
 }
@@ -161,6 +170,13 @@ fn add_classic_address(plan: &Plan, template: &mut Value) {
     let address = format!("{service}.{}.svc:{}", plan.identity.namespace, names::CLASSIC_PORT);
     if let Some(environment) = template["spec"]["containers"][0]["env"].as_array_mut() {
         environment.push(json!({ "name": CLASSIC_ADDRESS, "value": address }));
+    }
+}
+
+/// The ConfigMap exists only while a broker is fenced.
+fn mount_fence(cluster: &str, template: &mut Value) {
+    if let Some(sources) = template["spec"]["volumes"][0]["projected"]["sources"].as_array_mut() {
+        sources.push(json!({ "configMap": { "name": names::fenced(cluster), "optional": true } }));
     }
 }
 
@@ -283,6 +299,12 @@ fn container(plan: &Plan, image: &str) -> Value {
         mounts.push(json!({ "name": "administrator", "mountPath": path, "readOnly": true }));
     }
     let port = |name: &str, port: u16| json!({ "name": name, "containerPort": port, "protocol": "TCP" });
+    let mut ports = vec![
+        port("client", names::CLIENT_PORT),
+        port("internal", names::INTERNAL_PORT),
+        port("http", names::HTTP_PORT),
+    ];
+    ports.extend(plan.spec.external.iter().map(|_| port(external::PORT_NAME, names::EXTERNAL_PORT)));
     let mut container = json!({
         "name": names::CONTAINER,
         "image": image,
@@ -290,11 +312,7 @@ fn container(plan: &Plan, image: &str) -> Value {
         "command": ["/mainstay-broker"],
         "args": ["run", "--config", format!("{}/broker.toml", config_file::FOLDER)],
         "env": [{ "name": MEMBER, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.name" } } }],
-        "ports": [
-            port("client", names::CLIENT_PORT),
-            port("internal", names::INTERNAL_PORT),
-            port("http", names::HTTP_PORT),
-        ],
+        "ports": ports,
         // Recovery of a long log takes time: a broker has ten minutes to start.
         "startupProbe": probe("/livez", 1, 600),
         "livenessProbe": probe("/livez", 5, 6),

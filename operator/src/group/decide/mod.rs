@@ -10,6 +10,7 @@ pub mod election;
 pub mod forced_membership;
 pub mod leader;
 pub mod lease;
+mod manual;
 pub mod membership;
 pub mod memory;
 pub mod observed;
@@ -24,7 +25,7 @@ pub mod voters;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use mainstay_crds::{BrokerGroupStatus, group::FailoverRecord};
+use mainstay_crds::{BrokerGroupStatus, actions::Activity, group::FailoverRecord};
 
 use action::Action;
 use election::NoElection;
@@ -62,6 +63,9 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
     memory.note_answers(observed, now);
     memory.note_order(observed.ordered_epoch(), now);
     memory.voters = Voters::in_force(observed, &memory.voters);
+    if observed.actions.activity == Activity::Hibernated {
+        return manual::hibernate(observed, &memory, now);
+    }
     let leadership = leader::leadership(observed, &memory, now);
     let mut actions = routing::labels(observed, leadership);
     let mut blocked = None;
@@ -69,6 +73,7 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
         Some(leader) => {
             handle_leader(observed, leader, &mut memory, now, &mut actions);
             actions.extend(lease::grant(observed, leader, &mut memory, now));
+            actions.extend(manual::transfer(observed, leader, &mut memory, now));
         }
         None => match election::elect(observed, leadership, &mut memory, now) {
             Ok(order) => {
@@ -84,13 +89,8 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
     }
     let healthy = rollout::is_healthy(observed, leadership.healthy(), &memory, now);
     memory.healthy_since = if healthy { memory.healthy_since.or(Some(now)) } else { None };
-    actions.extend(rollout::next_action(observed, leadership.healthy(), &mut memory, now));
-    actions.extend(volumes::next_action(observed, leadership.healthy(), &memory));
-    actions.extend(addresses::next_actions(observed));
-    let (changes, replacement) = membership::next_actions(observed, leadership.healthy(), &mut memory, now);
-    actions.extend(changes);
-    let (changes, scaling) = scaling::next_actions(observed, leadership.healthy(), &mut memory, now);
-    actions.extend(changes);
+    let (replacement, scaling) =
+        change_members(observed, leadership.healthy(), &mut memory, now, &mut actions);
     let eviction = rollout::delayed_eviction(&memory, now).map(str::to_owned);
     let volumes = volumes::explain(observed, &memory);
     let waits = Waits {
@@ -109,6 +109,35 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
         HEALTHY_INTERVAL
     };
     Decision { actions, status, memory, requeue_after }
+}
+
+/// Restarts, replaces, adds and removes members. Returns what a replacement and what scaling wait for.
+fn change_members(
+    observed: &Observed,
+    leader: Option<Leader<'_>>,
+    memory: &mut Memory,
+    now: Moment,
+    actions: &mut Vec<Action>,
+) -> (String, Option<String>) {
+    if observed.actions.activity == Activity::Paused {
+        const PAUSED: &str = "the cluster is paused";
+        actions.extend(addresses::next_actions(observed));
+        // A forced membership that some brokers have already must reach the others.
+        actions.extend(forced_membership::send_recorded(observed));
+        (memory.eviction, memory.scaling) = (None, None);
+        return (
+            PAUSED.to_owned(),
+            (!scaling::is_complete(observed, &memory.voters)).then(|| PAUSED.to_owned()),
+        );
+    }
+    actions.extend(rollout::next_action(observed, leader, memory, now));
+    actions.extend(volumes::next_action(observed, leader, memory));
+    actions.extend(addresses::next_actions(observed));
+    let (changes, replacement) = membership::next_actions(observed, leader, memory, now);
+    actions.extend(changes);
+    let (changes, scaling) = scaling::next_actions(observed, leader, memory, now);
+    actions.extend(changes);
+    (replacement, scaling)
 }
 
 /// Updates the memory for a healthy leader, and reports a new one.
@@ -188,7 +217,8 @@ fn report_new_leader(
         ));
         return None;
     }
-    let leaving = observed.member(&from).is_some_and(|m| m.pod.as_ref().is_some_and(|pod| pod.deleting));
+    let is_deleted = observed.member(&from).is_some_and(|m| m.pod.as_ref().is_some_and(|pod| pod.deleting));
+    let leaving = is_deleted || observed.is_fenced(&from);
     if leaving && memory.leaderless_since.is_none() && from != to {
         actions.push(event(
             false,

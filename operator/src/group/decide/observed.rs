@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use mainstay_crds::{BrokerGroupStatus, cluster::Mode as SpecMode, group::Addresses};
+use mainstay_crds::{BrokerGroupStatus, actions::GroupActions, cluster::Mode as SpecMode, group::Addresses};
 pub use mainstay_record::{Epoch, Mode, Moment, NodeId, Role};
 
 use super::{pod_failure::FailureEvent, volumes::OutdatedClaim};
@@ -173,6 +173,8 @@ pub struct Observed {
     pub addresses: Option<Addresses>,
     /// How long a leader must be unavailable before it is replaced.
     pub failover_delay: Duration,
+    /// What administrators have asked for.
+    pub actions: GroupActions,
     /// Every pod that exists, is wanted, or may have a member. Sorted by ordinal.
     pub members: Vec<Member>,
     /// The volume claims that are being deleted, or do not have the storage class of the StatefulSet.
@@ -189,6 +191,11 @@ pub struct Observed {
 impl Observed {
     pub fn member(&self, name: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.name == name)
+    }
+
+    /// Whether an administrator has fenced this pod. Its broker may still run.
+    pub fn is_fenced(&self, name: &str) -> bool {
+        self.actions.fenced.iter().any(|fenced| fenced == name)
     }
 
     /// Whether the spec asks for this pod. Otherwise, it leaves.

@@ -7,7 +7,7 @@ use super::{
     action::Action,
     leader::Leader,
     memory::{Eviction, Memory, RequestedTransfer},
-    observed::{Member, Moment, Observed, Report},
+    observed::{Member, Moment, NodeId, Observed, Report},
     scaling, volumes,
 };
 
@@ -93,22 +93,32 @@ pub fn next_action(
     transfer_leadership(observed, leader?, memory, now)
 }
 
-/// Asks the leader to transfer the leadership to the most advanced member that stays, unless it was asked a moment ago.
+/// Asks the leader to transfer the leadership to the most advanced member that stays.
 pub(super) fn transfer_leadership(
     observed: &Observed,
     leader: Leader<'_>,
     memory: &mut Memory,
     now: Moment,
 ) -> Option<Action> {
-    if memory.transfer.is_some_and(|transfer| now.since(transfer.at) < TRANSFER_TIMEOUT) {
-        return None;
-    }
     let successor = observed
         .wanted_members()
         .filter_map(|member| member.report.as_ref())
         .filter(|report| report.node != leader.node && memory.voters.includes(report))
         .max_by_key(|report| report.persisted_index)
         .map(|report| report.node)?;
+    request_transfer(leader, successor, memory, now)
+}
+
+/// Asks the leader to transfer the leadership to this node, unless it was asked for a transfer a moment ago.
+pub(super) fn request_transfer(
+    leader: Leader<'_>,
+    successor: NodeId,
+    memory: &mut Memory,
+    now: Moment,
+) -> Option<Action> {
+    if memory.transfer.is_some_and(|transfer| now.since(transfer.at) < TRANSFER_TIMEOUT) {
+        return None;
+    }
     memory.transfer = Some(RequestedTransfer { from: leader.epoch, to: successor, at: now });
     Some(Action::StepDown {
         member: leader.member.to_owned(),

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// The reason for which the group waits.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Waits<'a> {
     /// Why no leader can be elected.
     pub election: Option<&'a str>,
@@ -143,6 +143,9 @@ fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> C
     let unready = observed.wanted_members().filter(|m| m.pod.as_ref().is_none_or(|pod| !pod.ready));
     let unready: Vec<&str> = unready.map(|member| member.name.as_str()).collect();
     let counts = format!("{} of {all} brokers are ready", all - unready.len());
+    if let Some(why) = fenced(observed) {
+        return no(reason::FENCED, format!("{counts}; {why}"));
+    }
     if let Some(why) = pod_failure::explain(observed) {
         return no(reason::BROKERS_NOT_READY, format!("{counts}; {why}"));
     }
@@ -170,6 +173,17 @@ fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> C
         return no(reason, message);
     }
     ConditionUpdate::new(condition::READY, true, reason::AS_EXPECTED, format!("{all} brokers are ready"))
+}
+
+/// Names the members that an administrator has fenced.
+fn fenced(observed: &Observed) -> Option<String> {
+    let describe = |member: &Member| match member.report {
+        Some(_) => format!("{} is to be fenced, but its broker still runs", member.name),
+        None => format!("{} is fenced", member.name),
+    };
+    let fenced: Vec<_> =
+        observed.members.iter().filter(|m| observed.is_fenced(&m.name)).map(describe).collect();
+    (!fenced.is_empty()).then(|| fenced.join(", "))
 }
 
 fn writable(
@@ -312,15 +326,19 @@ fn members(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) ->
         .map(|member| {
             let ready = member.pod.as_ref().is_some_and(|pod| pod.ready);
             let Some(report) = &member.report else {
-                let role = if member.refuses_credentials { "Unauthenticated" } else { "Unreachable" };
+                let (role, problem) = if member.refuses_credentials {
+                    ("Unauthenticated", Some("it refuses the operator's credentials"))
+                } else if observed.is_fenced(&member.name) {
+                    ("Fenced", Some("an administrator has fenced it"))
+                } else {
+                    ("Unreachable", None)
+                };
                 return MemberStatus {
                     pod: member.name.clone(),
                     node_id: observed.node_of(member).map(|node| node.to_string()),
                     role: role.to_owned(),
                     ready,
-                    problem: member
-                        .refuses_credentials
-                        .then(|| "it refuses the operator's credentials".to_owned()),
+                    problem: problem.map(str::to_owned),
                     ..MemberStatus::default()
                 };
             };

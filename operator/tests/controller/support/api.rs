@@ -348,6 +348,7 @@ fn is_collection(path: &str) -> bool {
             "controllerrevisions",
             "endpointslices",
             "events",
+            "networkpolicies",
             "poddisruptionbudgets",
             "services",
             "statefulsets",

@@ -25,6 +25,7 @@ pub fn context(client: kube::Client, control_port: u16) -> Context {
     let settings = Settings {
         broker_image: "mainstay-broker:test".to_owned(),
         domain: "cluster.local".to_owned(),
+        namespace: "mainstay-system".to_owned(),
         identity: "test".to_owned(),
         control_port,
         route_lifetime: Duration::ZERO,

@@ -39,7 +39,7 @@ impl Server {
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let mut config = Config::single(
             folder.path().join("data"),
-            Listen { client: any, classic: None, internal: any, http: any },
+            Listen { client: any, classic: None, external: None, internal: any, http: any },
         );
         config.storage.segment_bytes = 16 << 20;
         change(&mut config);

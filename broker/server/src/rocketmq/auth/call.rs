@@ -133,7 +133,9 @@ impl ClientApi {
 
 fn caller_of(metadata: MetadataMap, extensions: &Extensions, origin: Origin) -> Caller {
     let mut caller = Caller::new(metadata, origin);
-    caller.connection = extensions.get::<PeerInfo>().map(PeerInfo::connection);
+    if let Some(peer) = extensions.get::<PeerInfo>() {
+        (caller.connection, caller.network) = (Some(peer.connection()), peer.network);
+    }
     if let Some(ReceivedAt(at)) = extensions.get() {
         caller.received = *at;
     }

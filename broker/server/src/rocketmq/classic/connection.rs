@@ -68,7 +68,7 @@ impl ClassicApi {
         let (peer, Ok(local)) = (connection.connect_info(), connection.local_addr()) else { return };
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let ends = Ends { client: canonical(peer.address), broker: canonical(local) };
-        let (session, outgoing) = Session::new(ends, peer.connection());
+        let (session, outgoing) = Session::new(ends, peer.network, peer.connection());
         let (reader, writer) = tokio::io::split(connection);
         let done = CancellationToken::new();
         let reading = async {

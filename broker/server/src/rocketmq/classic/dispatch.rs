@@ -57,8 +57,8 @@ impl ClassicApi {
                 self.note_producer(request, session)?;
                 own_leader()
             }
-            GET_ROUTEINFO_BY_TOPIC => self.route(request).boxed(),
-            GET_BROKER_CLUSTER_INFO => return Ok(self.cluster_info(request)),
+            GET_ROUTEINFO_BY_TOPIC => self.route(request, session).boxed(),
+            GET_BROKER_CLUSTER_INFO => return self.cluster_info(session),
             CHECK_CLIENT_CONFIG => return self.check_subscription(request),
             HEART_BEAT => self.register(request, session).boxed(),
             UNREGISTER_CLIENT => session.commits.on_release(self.unregister(request, session)).boxed(),

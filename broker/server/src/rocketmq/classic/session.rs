@@ -15,7 +15,7 @@ use super::ClassicApi;
 use super::connection::Admission;
 use super::exchange::{Ends, Failure, Request, Response, refuse};
 use super::offsets::CommitOrder;
-use crate::listen::ConnectionHandle;
+use crate::listen::{ConnectionHandle, Network};
 use crate::memory::Reservation;
 
 /// Requests that wait to be written to one client.
@@ -47,6 +47,7 @@ pub(super) struct Identity {
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) ends: Ends,
+    pub(super) network: Network,
     pub(super) connection: ConnectionHandle,
     pub(super) identity: Mutex<Identity>,
     outgoing: mpsc::UnboundedSender<Outgoing>,
@@ -59,11 +60,13 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(
         ends: Ends,
+        network: Network,
         connection: ConnectionHandle,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Outgoing>) {
         let (outgoing, receiver) = mpsc::unbounded_channel();
         let session = Self {
             ends,
+            network,
             connection,
             outgoing,
             identity: Mutex::default(),

@@ -4,6 +4,7 @@ mod access;
 mod both_protocols;
 mod connections;
 mod consumers;
+mod external;
 mod failover;
 mod producers;
 

@@ -61,6 +61,7 @@ pub(crate) async fn start_pair_with(change: impl Fn(&mut Config)) -> [Server; 2]
     let group = |(id, (_, internal, _)): (usize, &(Config, TcpListener, TempDir))| BrokerGroup {
         id: GroupId(id as u32),
         address: format!("pair-{id}.test:8081"),
+        external_address: None,
         members: vec![Member {
             name: format!("pair-{id}-0"),
             address: internal.local_addr().unwrap().to_string(),
@@ -84,12 +85,17 @@ pub(crate) async fn start_pair_with(change: impl Fn(&mut Config)) -> [Server; 2]
 /// A broker group with one member.
 fn group_of_one(id: u32, member: &str, addresses: Addresses) -> BrokerGroup {
     let member = Member { name: member.to_owned(), address: addresses.internal.to_string() };
-    BrokerGroup { id: GroupId(id), address: addresses.client.to_string(), members: vec![member] }
+    BrokerGroup {
+        id: GroupId(id),
+        address: addresses.client.to_string(),
+        external_address: None,
+        members: vec![member],
+    }
 }
 
 fn single(data: &TempDir) -> Config {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let listen = Listen { client: any, classic: Some(any), internal: any, http: any };
+    let listen = Listen { client: any, classic: Some(any), external: None, internal: any, http: any };
     let mut config = Config::single(data.path().join("data"), listen);
     // Small files start faster, because each file is written in full when it is created.
     config.storage.segment_bytes = 16 << 20;
@@ -111,6 +117,10 @@ impl Server {
 
     pub(crate) fn classic(&self) -> SocketAddr {
         self.addresses.classic.unwrap()
+    }
+
+    pub(crate) fn external(&self) -> SocketAddr {
+        self.addresses.external.unwrap()
     }
 
     /// The address for the command line and other brokers.
@@ -159,6 +169,7 @@ impl Server {
             |member: &Member| BrokerAddress { member: member.name.clone(), address: member.address.clone() };
         let group = |group: &BrokerGroup| GroupAddresses {
             address: group.address.clone(),
+            external_address: group.external_address.clone(),
             members: group.members.iter().map(member).collect(),
             departure: if group.id == other.config.group { departure } else { Departure::Staying }.into(),
         };

@@ -50,7 +50,7 @@ impl TestBroker {
         let any: SocketAddr = ([127, 0, 0, 1], 0).into();
         let mut config = Config::single(
             PathBuf::from("/data"),
-            Listen { client: any, classic: Some(any), internal: any, http: any },
+            Listen { client: any, classic: Some(any), external: None, internal: any, http: any },
         );
         config.storage.segment_bytes = 4 << 20;
         config.topics.queues = 2;

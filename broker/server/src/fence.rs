@@ -1,0 +1,66 @@
+//! Fencing by an administrator. The file `fenced` beside the configuration file names brokers, one in each line.
+//!
+//! Invariant: a broker that is named at its start does not open its data folder, and listens only for probes.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+
+use crate::broker::{BrokerError, bind};
+
+const FILE: &str = "fenced";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Whether one broker is fenced.
+#[derive(Debug, Clone)]
+pub struct Fence {
+    file: PathBuf,
+    member: String,
+}
+
+impl Fence {
+    pub fn beside(config_file: &Path, member: &str) -> Self {
+        Self { file: config_file.with_file_name(FILE), member: member.to_owned() }
+    }
+
+    /// Reads the file. A missing one names no broker.
+    pub async fn is_set(&self) -> bool {
+        let Self { file, member } = self.clone();
+        let read = move || {
+            std::fs::read_to_string(file).is_ok_and(|names| names.lines().any(|name| name.trim() == member))
+        };
+        tokio::task::spawn_blocking(read).await.unwrap_or(false)
+    }
+
+    pub async fn until_set(&self) {
+        self.until(true).await;
+        tracing::warn!(file = %self.file.display(), "broker fenced by an administrator; stopping");
+    }
+
+    /// Answers probes at `http` until the broker is not named any more. It is live, so that Kubernetes keeps its pod.
+    ///
+    /// # Errors
+    /// When the port cannot be bound.
+    pub async fn until_lifted(&self, http: SocketAddr) -> Result<(), BrokerError> {
+        let listener = bind("listen.http", http).await?;
+        tracing::warn!(file = %self.file.display(), "broker fenced by an administrator; not starting");
+        let probes = Router::new()
+            .route("/livez", get(async || "ok\n"))
+            .fallback(async || (StatusCode::SERVICE_UNAVAILABLE, "fenced by an administrator\n"));
+        tokio::select! {
+            _ = axum::serve(listener, probes) => {}
+            () = self.until(false) => tracing::info!("fence lifted"),
+        }
+        Ok(())
+    }
+
+    async fn until(&self, is_set: bool) {
+        while self.is_set().await != is_set {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
