@@ -187,7 +187,9 @@ async fn connect(name: &str, address: &str, certificate: CurrentCertificate) -> 
         .map_err(|error| anyhow!("{name} '{address}' is not host:port: {error}"))?
         .connect_with_connector(Dialer { certificate, fallback: Fallback::None, timeout: CONNECT_TIMEOUT })
         .await
-        .with_context(|| format!("cannot connect to {name} {address}"))
+        .with_context(|| {
+            format!("cannot connect to {name} {address} (on Kubernetes, use `kubectl mainstay`)")
+        })
 }
 
 /// A gRPC error as one line of text.

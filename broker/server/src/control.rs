@@ -74,6 +74,7 @@ impl ControlService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: status.at.0.as_millis() as u64,
             addresses_revision: self.addresses.revision(),
+            knows_external: true,
             certificate_revision: Some(certificate.map(|own| own.files().revision()).unwrap_or_default()),
             ..StatusResponse::default()
         };

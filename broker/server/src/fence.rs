@@ -2,6 +2,7 @@
 //!
 //! Invariant: a broker that is named at its start does not open its data folder, and listens only for probes.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,13 +28,23 @@ impl Fence {
         Self { file: config_file.with_file_name(FILE), member: member.to_owned() }
     }
 
-    /// Reads the file. A missing one names no broker.
+    /// Whether the broker must not start. That includes a file that cannot be read.
     pub async fn is_set(&self) -> bool {
-        let Self { file, member } = self.clone();
-        let read = move || {
-            std::fs::read_to_string(file).is_ok_and(|names| names.lines().any(|name| name.trim() == member))
-        };
-        tokio::task::spawn_blocking(read).await.unwrap_or(false)
+        let named = self.read().await;
+        named
+            .inspect_err(
+                |error| tracing::error!(%error, file = %self.file.display(), "cannot read the fence"),
+            )
+            .unwrap_or(true)
+    }
+
+    /// A missing file names no broker.
+    async fn read(&self) -> io::Result<bool> {
+        let file = self.file.clone();
+        match tokio::task::spawn_blocking(|| std::fs::read_to_string(file)).await? {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            names => Ok(names?.lines().any(|name| name.trim() == self.member)),
+        }
     }
 
     pub async fn until_set(&self) {
@@ -58,8 +69,9 @@ impl Fence {
         Ok(())
     }
 
+    /// An error changes nothing.
     async fn until(&self, is_set: bool) {
-        while self.is_set().await != is_set {
+        while self.read().await.ok() != Some(is_set) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -1,7 +1,7 @@
 //! Carries out the actions of administrators. They need no spec, so they also work while that is refused or paused.
 //!
-//! Invariant: a hibernation that has begun ends only when all pods are gone. A leader that is still stopping would
-//! otherwise be recorded again, and then count as lost.
+//! Invariant: a hibernation stops no pod before its group has forgotten the leader, and ends only when all pods are gone.
+//! A leader on record would count as lost afterwards.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
@@ -62,7 +62,12 @@ async fn stop_brokers(
     identity: &Identity,
     groups: &[BrokerGroup],
 ) -> Result<(), ApplyError> {
-    for name in groups.iter().map(ResourceExt::name_any) {
+    let has_no_leader = |group: &&BrokerGroup| {
+        let mut conditions = group.status.iter().flat_map(|status| &status.conditions);
+        group.spec.actions.activity == Activity::Hibernated
+            && conditions.any(|one| one.reason == reason::HIBERNATED)
+    };
+    for name in groups.iter().filter(has_no_leader).map(ResourceExt::name_any) {
         let found = apply::api(client, identity, Kind::StatefulSet).get_opt(&name).await;
         let found = found.map_err(|error| apply::failed(Kind::StatefulSet, &name, error))?;
         if found.is_some_and(|set| {

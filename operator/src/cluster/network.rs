@@ -1,8 +1,9 @@
 //! Applies the NetworkPolicy and the Services for external clients, or deletes them.
+//!
+//! Invariant: their problems hold up nothing else of the spec, and take no address away from external clients.
 
-use std::collections::BTreeMap;
-
-use mainstay_crds::condition::reason;
+use k8s_openapi::api::core::v1::Pod;
+use mainstay_crds::{BrokerGroup, condition::reason};
 
 use super::{
     apply::{ApplyError, apply_or_delete},
@@ -11,29 +12,51 @@ use super::{
 };
 use crate::{context::Context, names};
 
-/// Returns the external addresses, by the numbers of the groups that have one.
-pub(super) async fn apply(context: &Context, plan: &Plan) -> Result<BTreeMap<u32, String>, ApplyError> {
-    let (client, identity) = (&context.client, &plan.identity);
-    let policy = network_policy::object(plan, &context.settings.namespace);
-    apply_or_delete(client, identity, (Kind::NetworkPolicy, &names::network_policy(&identity.name)), policy)
-        .await?;
-    let mut addresses = BTreeMap::new();
-    for group in 0..plan.groups {
-        let (name, spec) = (names::external(&identity.name, group), plan.spec.external.as_ref());
-        let wanted = spec.map(|spec| external::service(plan, spec, group));
-        let service = apply_or_delete(client, identity, (Kind::Service, &name), wanted).await?;
-        let address =
-            spec.zip(service).and_then(|(spec, service)| external::address(spec, group, &service.data));
-        addresses.extend(address.map(|address| (group, address)));
+/// Completes the plan with the external addresses, and returns what is not in force yet. `are_new` fails if a broker
+/// may be too old for an external port.
+pub(super) async fn apply(
+    context: &Context,
+    plan: &mut Plan,
+    existing: &[BrokerGroup],
+    pods: &[Pod],
+    are_new: Result<(), String>,
+) -> Option<Refusal> {
+    let begins = plan.spec.external.is_some() && !pods.is_empty() && !pods.iter().any(external::has_port);
+    let obstacle = are_new.err().filter(|_| begins).map(|why| Refusal {
+        reason: reason::NO_EXTERNAL_ADDRESS,
+        message: format!("spec.external is not in force yet: {why}"),
+    });
+    if obstacle.is_some() {
+        plan.spec.external = None;
     }
-    Ok(addresses)
+    let told = existing.first().and_then(|group| group.spec.addresses.as_ref());
+    plan.continue_external(told);
+    let policy = network_policy::object(plan, &context.settings.namespace);
+    let name = names::network_policy(&plan.identity.name);
+    let mut failure =
+        apply_or_delete(&context.client, &plan.identity, (Kind::NetworkPolicy, &name), policy).await.err();
+    for group in 0..plan.groups {
+        failure = failure.or(apply_service(context, plan, group).await.err());
+    }
+    plan.await_external_addresses(told);
+    let failure = failure.map(|error| Refusal { reason: reason::APPLY_FAILED, message: error.to_string() });
+    failure.or(obstacle).or_else(|| missing_address(plan))
 }
 
-/// Names the first Service that waits for its address.
-pub(super) fn pending(plan: &Plan) -> Option<Refusal> {
+async fn apply_service(context: &Context, plan: &mut Plan, group: u32) -> Result<(), ApplyError> {
+    let (name, spec) = (names::external(&plan.identity.name, group), plan.spec.external.as_ref());
+    let wanted = spec.map(|spec| external::service(plan, spec, group));
+    let service = apply_or_delete(&context.client, &plan.identity, (Kind::Service, &name), wanted).await?;
+    match spec.zip(service).and_then(|(spec, service)| external::address(spec, group, &service.data)) {
+        Some(address) => plan.external_addresses.insert(group, address),
+        None => plan.external_addresses.remove(&group),
+    };
+    Ok(())
+}
+
+fn missing_address(plan: &Plan) -> Option<Refusal> {
     plan.spec.external.as_ref()?;
     let group = (0..plan.groups).find(|group| !plan.external_addresses.contains_key(group))?;
-    let service = names::external(&plan.identity.name, group);
-    let message = format!("Service {service} has no load balancer yet, so external clients get no routes");
+    let message = format!("Service {} has no load balancer yet", names::external(&plan.identity.name, group));
     Some(Refusal { reason: reason::NO_EXTERNAL_ADDRESS, message })
 }

@@ -209,13 +209,11 @@ impl<'a> ClusterReconciler<'a> {
         self.credentials.observe(client, &identity, &pods).await.map_err(unlisted)?;
         let existing = self.owned_groups(object).await.map_err(unlisted)?;
         let actions = read_actions(object).map_err(|error| invalid(&[error]))?;
-        let restart_at = actions.restart_at.clone();
-        let held = actions::apply(client, &identity, actions, &existing, &pods).await;
+        let held = actions::apply(client, &identity, actions.clone(), &existing, &pods).await;
         held.map_err(|error| not_applied(&identity, &error))?.map_or(Ok(()), Err)?;
-        let spec =
-            read_spec(object.data.get("spec").unwrap_or(&Value::Null)).map_err(|errors| invalid(&errors))?;
-        let mut plan = Plan::new(identity, spec).map_err(|errors| invalid(&errors))?;
-        plan.restart_at = restart_at;
+        let spec = read_spec(object.data.get("spec").unwrap_or(&Value::Null));
+        let mut plan = spec.and_then(|spec| Plan::new(identity, spec)).map_err(|errors| invalid(&errors))?;
+        plan.restart_at = actions.restart_at;
         let mut claims = volumes::claims(client, &plan.identity).await.map_err(unlisted)?;
         plan.continue_with(&existing);
         let obstacle =
@@ -224,7 +222,9 @@ impl<'a> ClusterReconciler<'a> {
             .map_err(|error| Refusal { reason: reason::IMMUTABLE_FIELD, message: error.to_string() })?;
         let know_tls = self.groups.check_versions(&existing, |report| report.certificate_revision.is_some());
         plan.credentials = self.credentials.plan(&plan.spec.internal, know_tls);
-        let groups = self.apply_objects(object, &mut plan, &pods).await;
+        let know_external = self.groups.check_versions(&existing, |report| report.knows_external);
+        let network = network::apply(context, &mut plan, &existing, &pods, know_external).await;
+        let groups = self.apply_objects(object, &plan, &pods).await;
         let groups = groups.map_err(|error| not_applied(&plan.identity, &error))?;
 
         let brokers = Brokers::new(self.credentials.own.clone(), context.settings.control_port);
@@ -232,10 +232,10 @@ impl<'a> ClusterReconciler<'a> {
             Removal { context, plan: &plan, tasks: &self.groups, brokers, pods: &pods, claims: &claims };
         let removing = removal.advance(existing.last(), &mut self.unrouted_since).await;
         let pending = removing
+            .or(network)
             .or_else(|| missing_group(&plan, obstacle))
             .or_else(|| storage_class::pending(&plan, &groups, &claims))
-            .or_else(|| self.credentials.pending())
-            .or_else(|| network::pending(&plan));
+            .or_else(|| self.credentials.pending());
         let owners_set = volumes::set_owners(client, &plan, &claims).await;
         let owners_set =
             owners_set.inspect_err(|error| info!(%error, "cannot set the owner of a volume claim yet"));
@@ -251,7 +251,7 @@ impl<'a> ClusterReconciler<'a> {
     async fn apply_objects(
         &mut self,
         object: &DynamicObject,
-        plan: &mut Plan,
+        plan: &Plan,
         pods: &[Pod],
     ) -> Result<AppliedGroups, ApplyError> {
         let (client, settings) = (&self.context.client, &self.context.settings);
@@ -261,7 +261,6 @@ impl<'a> ClusterReconciler<'a> {
             self.publish_event(object, false, reason::ADMINISTRATOR_CREATED, &note).await;
         }
         self.credentials.keep(client, &plan.identity, None).await?;
-        plan.external_addresses = network::apply(self.context, plan).await?;
         // A new StatefulSet of a running cluster must not bring another version.
         let image = pods.iter().find_map(broker_image).unwrap_or(&settings.broker_image);
         let groups = apply::apply(client, plan, &settings.domain, image).await?;

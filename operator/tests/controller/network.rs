@@ -1,5 +1,6 @@
 //! The NetworkPolicy, and the Services and addresses for external clients.
 
+use mainstay_operator::cluster::resources::{Identity, Plan, addresses::known_to, read_spec};
 use serde_json::{Value, json};
 
 use crate::support::{api::FakeApi, eventually};
@@ -100,5 +101,53 @@ async fn hosts_that_cannot_work_are_refused() {
         let message = not_ready(&api, "InvalidSpec").await;
         assert!(message.starts_with(&format!("spec.external.host: {problem}")), "{message}");
         running.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_brokers_get_no_external_port() {
+    let (api, brokers) = replicas_with_pods(2).await;
+    let mut spec = sync_spec();
+    spec["external"] = json!({ "type": "LoadBalancer" });
+    api.put(CLUSTER, cluster(sync_spec()));
+    let running = Running::start(&api, brokers.port);
+    let before = eventually("the StatefulSet", || api.get(SET)).await["spec"]["template"].take();
+    change(&api, spec, 1);
+    applied(&api, 1).await;
+    assert!(not_ready(&api, "NoExternalAddress").await.contains("must be upgraded first"));
+    assert_eq!(
+        (api.get(SET).expect("there")["spec"]["template"].take(), api.get(&service_path(0))),
+        (before, None)
+    );
+    running.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_cannot_be_applied_holds_up_nothing_else() {
+    let api = FakeApi::new();
+    let spec = json!({ "external": { "type": "ClusterIP", "host": "mq" } });
+    api.put(CLUSTER, cluster(spec.clone()));
+    let running = Running::start(&api, 1);
+    wait_addresses(&api, json!(["mq:443"])).await;
+    api.put(&service_path(0), json!({ "metadata": { "name": "orders-0-external", "namespace": "default" } }));
+    change(&api, spec, 1);
+    applied(&api, 1).await;
+    wait_addresses(&api, json!(["mq:443"])).await;
+    running.end().await;
+}
+
+#[test]
+fn an_added_group_is_routed_once_it_has_an_external_address() {
+    let identity = Identity { name: "orders".into(), namespace: "default".into(), uid: "uid".into() };
+    let spec = read_spec(&json!({ "external": { "type": "LoadBalancer" } })).expect("fits");
+    let mut plan = Plan::new(identity, spec).expect("is valid");
+    let one = known_to(&plan, 0, "cluster.local");
+    (plan.groups, plan.known_groups) = (2, 2);
+    let two = known_to(&plan, 0, "cluster.local");
+    for (told, address, expected) in [(&one, None, 1), (&one, Some("lb:1"), 2), (&two, None, 2)] {
+        let mut plan = plan.clone();
+        plan.external_addresses.extend(address.map(|address| (1, address.to_owned())));
+        plan.await_external_addresses(Some(told));
+        assert_eq!(plan.known_groups, expected);
     }
 }

@@ -54,6 +54,7 @@ pub(crate) fn report(node: u64, role: Role) -> Report {
         learners: Vec::new(),
         changing: false,
         certificate_revision: None,
+        knows_external: true,
         addresses_revision: None,
         quarantined: Vec::new(),
         problem: String::new(),

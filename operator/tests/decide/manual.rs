@@ -65,8 +65,12 @@ fn the_status_says_whether_a_fenced_broker_has_stopped() {
     observed.actions.fenced = vec!["orders-0-1".to_owned()];
     for_a_minute(&mut observed, &mut memory, 10);
     assert!(observed.recorded.conditions[0].message.ends_with("but its broker still runs"));
+    assert_eq!(observed.recorded.conditions[2].reason, "TooFewReplicas");
     observed.members[1].report = None;
-    for_a_minute(&mut observed, &mut memory, 70);
+    let pod = observed.members[1].pod.as_mut().expect("has a pod");
+    (pod.ready, pod.outdated) = (false, true);
+    let actions = for_a_minute(&mut observed, &mut memory, 70);
+    assert!(actions.iter().all(|action| matches!(action, Action::Publish(_))), "{actions:?}");
     let ready = &observed.recorded.conditions[0];
     assert!(ready.reason == "Fenced" && ready.message.ends_with("orders-0-1 is fenced"), "{ready:?}");
     assert_eq!(observed.recorded.members[1].role, "Fenced");

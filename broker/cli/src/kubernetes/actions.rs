@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::{Cluster, items, name};
-use crate::output::{Format, print_done};
+use crate::output::{Format, print_done, print_stderr};
 
 const PAUSED: &str = "mainstay.dev/paused";
 const HIBERNATED: &str = "mainstay.dev/hibernated";
@@ -39,6 +39,11 @@ impl Cluster<'_> {
             .map(drop)
     }
 
+    /// The end of a sentence about something that waits while the cluster is paused.
+    fn after_pause(&self) -> &'static str {
+        if self.object["metadata"]["annotations"][PAUSED] == "true" { " after `pause off`" } else { "" }
+    }
+
     /// The `BrokerGroup` that lists this pod.
     fn group_of(&self, pod: &str) -> anyhow::Result<Value> {
         let lists = |group: &Value| items(&group["status"]["members"]).any(|member| member["pod"] == pod);
@@ -52,6 +57,9 @@ pub(super) async fn promote(cluster: &Cluster<'_>, pod: &str, format: Format) ->
     let status = &group["status"];
     ensure!(status["writable"] == true, "{} has no working leader that could hand over", name(&group));
     if status["leader"] != pod {
+        let follows =
+            items(&status["members"]).any(|member| member["pod"] == pod && member["role"] == "Follower");
+        ensure!(follows, "{pod} is not a running follower: `status` says what it is");
         cluster.annotate(PROMOTE, Some(&format!("{pod}@{}", status["epoch"])))?;
         let next = next_leader(cluster, pod, &status["epoch"]).await;
         // A request that has failed must not surprise anybody later.
@@ -82,8 +90,7 @@ async fn next_leader(cluster: &Cluster<'_>, pod: &str, epoch: &Value) -> anyhow:
 pub(super) fn restart(cluster: &Cluster<'_>, format: Format) -> anyhow::Result<()> {
     cluster.annotate(RESTART_AT, Some(&jiff::Timestamp::now().to_string()))?;
     let name = name(&cluster.object);
-    let sentence =
-        format!("the brokers of {name} restart one after the other; `status` says RollingOut meanwhile");
+    let sentence = format!("the brokers of {name} restart one by one{}", cluster.after_pause());
     print_done(format, &sentence, &json!({ "restarting": name }))
 }
 
@@ -92,7 +99,14 @@ pub(super) fn fence(cluster: &Cluster<'_>, pod: &str, switch: Switch, format: Fo
     let names = before.into_iter().flat_map(|pods| pods.split(',')).map(str::trim);
     let mut fenced: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
     let sentence = if switch == Switch::On {
-        cluster.group_of(pod)?;
+        let group = cluster.group_of(pod)?;
+        let is_ready = |one: &Value| one["type"] == "FailoverReady" && one["status"] == "True";
+        if !items(&group["status"]["conditions"]).any(is_ready) {
+            print_stderr(&format!(
+                "warning: {} is not FailoverReady, and may stop taking messages",
+                name(&group)
+            ));
+        }
         fenced.insert(pod);
         format!("the broker in {pod} stops; `status` says Fenced when it has")
     } else {
@@ -118,13 +132,21 @@ pub(super) fn fence(cluster: &Cluster<'_>, pod: &str, switch: Switch, format: Fo
 pub(super) fn hibernate(cluster: &Cluster<'_>, switch: Switch, format: Format) -> anyhow::Result<()> {
     let (name, is_on) = (name(&cluster.object), switch == Switch::On);
     cluster.annotate(HIBERNATED, is_on.then_some("true"))?;
-    let change = if is_on { "stop; their volumes stay" } else { "start again" };
+    let change = if is_on {
+        "stop; their volumes stay".to_owned()
+    } else {
+        format!("start again{}", cluster.after_pause())
+    };
     print_done(format, &format!("the brokers of {name} {change}"), &json!({ "hibernated": is_on }))
 }
 
 pub(super) fn pause(cluster: &Cluster<'_>, switch: Switch, format: Format) -> anyhow::Result<()> {
     let (name, is_on) = (name(&cluster.object), switch == Switch::On);
     cluster.annotate(PAUSED, is_on.then_some("true"))?;
-    let change = if is_on { "only replaces lost leaders of" } else { "applies the spec of" };
+    let change = if is_on {
+        "still replaces lost leaders, but does not apply the spec of"
+    } else {
+        "applies the spec of"
+    };
     print_done(format, &format!("from now on, the operator {change} {name}"), &json!({ "paused": is_on }))
 }

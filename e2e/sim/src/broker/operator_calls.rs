@@ -212,6 +212,7 @@ fn report(status: &Status, group: &GroupView, tails: &[QuarantineFile]) -> opera
             Mode::Raft => SpecMode::Raft,
         }),
         certificate_revision: None,
+        knows_external: true,
         addresses_revision: None,
         write_quorum: view.map_or(0, |view| view.membership.write_quorum()),
         voters: members(MemberKind::Voter),

@@ -2,7 +2,11 @@
 //!
 //! Every broker forwards requests to its leader, so the brokers of a group share one address.
 
-use mainstay_crds::cluster::{BrokerClusterSpec, External, ExternalType};
+use k8s_openapi::api::core::v1::Pod;
+use mainstay_crds::{
+    cluster::{BrokerClusterSpec, External, ExternalType},
+    group::Addresses,
+};
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -37,6 +41,34 @@ pub(super) fn check(spec: &BrokerClusterSpec, errors: &mut Vec<FieldError>) {
 
 fn expand(text: &str, group: u32) -> String {
     text.replace(GROUP, &group.to_string())
+}
+
+impl Plan {
+    /// Takes over the external addresses that the brokers were `told`.
+    pub fn continue_external(&mut self, told: Option<&Addresses>) {
+        let groups = told.filter(|_| self.spec.external.is_some()).into_iter().flat_map(|told| &told.groups);
+        let addresses =
+            (0..).zip(groups).filter_map(|(id, group)| Some((id, group.external_address.clone()?)));
+        self.external_addresses = addresses.collect();
+    }
+
+    /// Keeps an added group out of the routes until it has an external address. Otherwise external clients would get no
+    /// route at all.
+    pub fn await_external_addresses(&mut self, told: Option<&Addresses>) {
+        let routed = told.map_or(0, |told| told.groups.len() as u32).max(self.initial_groups);
+        let waits =
+            |group: &u32| self.spec.external.is_some() && !self.external_addresses.contains_key(group);
+        self.known_groups = (routed..self.known_groups).find(waits).unwrap_or(self.known_groups);
+    }
+}
+
+/// Whether the broker of this pod listens for external clients.
+pub fn has_port(pod: &Pod) -> bool {
+    let containers =
+        pod.spec.iter().flat_map(|spec| &spec.containers).filter(|one| one.name == names::CONTAINER);
+    containers
+        .flat_map(|broker| broker.ports.iter().flatten())
+        .any(|port| port.name.as_deref() == Some(PORT_NAME))
 }
 
 /// The Service of a broker group. It leads to all ready brokers.

@@ -104,6 +104,8 @@ pub struct Report {
     pub addresses_revision: Option<String>,
     /// Revision of the certificate files that it has loaded for the internal port, or empty. `None` if it is too old.
     pub certificate_revision: Option<String>,
+    /// It is new enough to have a port for external clients.
+    pub knows_external: bool,
     pub quarantined: Vec<Tail>,
     /// Why it is fenced or not a voter. Empty if there is no problem.
     pub problem: String,

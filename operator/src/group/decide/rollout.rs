@@ -68,6 +68,7 @@ pub fn next_action(
             .find(|member| {
                 !any_missing
                     && !leads(member)
+                    && !observed.is_fenced(&member.name)
                     && member.pod.as_ref().is_some_and(|pod| !pod.ready)
                     && memory.silent_for(&member.name, now) >= STUCK_POD_TIMEOUT
             })

@@ -177,12 +177,12 @@ fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> C
 
 /// Names the members that an administrator has fenced.
 fn fenced(observed: &Observed) -> Option<String> {
-    let describe = |member: &Member| match member.report {
-        Some(_) => format!("{} is to be fenced, but its broker still runs", member.name),
-        None => format!("{} is fenced", member.name),
+    let describe = |name: &String| match observed.member(name) {
+        None => format!("{name} is to be fenced, but there is no such broker"),
+        Some(Member { report: Some(_), .. }) => format!("{name} is to be fenced, but its broker still runs"),
+        Some(_) => format!("{name} is fenced"),
     };
-    let fenced: Vec<_> =
-        observed.members.iter().filter(|m| observed.is_fenced(&m.name)).map(describe).collect();
+    let fenced: Vec<_> = observed.actions.fenced.iter().map(describe).collect();
     (!fenced.is_empty()).then(|| fenced.join(", "))
 }
 
@@ -256,6 +256,7 @@ fn failover_ready(observed: &Observed, voters: &Voters, leader: Option<Leader<'_
     let others: Vec<(&Member, &Report)> = observed
         .reports()
         .filter(|(_, report)| report.node != leader.node && voters.includes(report))
+        .filter(|(member, _)| !observed.is_fenced(&member.name))
         .collect();
     let needed = match voters.replication.mode {
         Mode::Async => 1,
