@@ -90,6 +90,10 @@ impl Broker {
         }
         if let Some((extent, is_durable)) = self.reader.log.written() {
             context.oracle.log_written(self.reader.node, &extent, is_durable, was_reset);
+            // A reset that has waited for space may be followed at once by appends and retention, which move the base.
+            if was_reset && extent.last != extent.base && !self.is_receiving_snapshot() {
+                context.oracle.log_caught_up_by_appends(self.reader.node);
+            }
         }
     }
 }

@@ -125,6 +125,11 @@ impl Oracle {
         self.replicas.entry(node).or_default().receiving_snapshot = false;
     }
 
+    /// The log of a replica was reset, and has its entries from ordinary appends.
+    pub(crate) fn log_caught_up_by_appends(&mut self, node: NodeId) {
+        self.replicas.entry(node).or_default().receiving_snapshot = false;
+    }
+
     /// A replica continues from a snapshot through this entry.
     pub(crate) fn snapshot_loaded(&mut self, node: usize, applied: EntryId) {
         let known = self.committed.get(&applied.index).is_some_and(|ids| ids.contains_key(&applied));

@@ -84,6 +84,8 @@ impl World {
         self.await_members().await;
         self.await_mode().await;
         let leader = self.leading_epoch();
+        // A leader hands over when it first reads a damaged batch, which may be at any time.
+        let may_hand_over = self.leader().is_some_and(|(node, _)| self.machines[node].damaged);
         self.stop_producers().await;
         self.drain().await;
         self.check_space().await;
@@ -93,7 +95,7 @@ impl World {
             let what = format!("the replicas do not become equal: {}", self.describe_state());
             self.oracle.violated("convergence", what);
         }
-        if self.oracle.violation.is_none() && self.leading_epoch() != leader {
+        if self.oracle.violation.is_none() && self.leading_epoch() != leader && !may_hand_over {
             let what = format!(
                 "the leader of epoch {leader:?} was replaced by {:?} long after the last fault",
                 self.leading_epoch()
