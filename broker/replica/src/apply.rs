@@ -38,7 +38,7 @@ impl Replica {
         self.publisher.applied.send_replace(self.applied);
         self.publish_metadata();
         match epoch.map_or(Ok(()), |epoch| self.verify_log_start(epoch, now)) {
-            Ok(()) => self.snapshot_when_due(now),
+            Ok(()) => self.snapshot_after_apply(now),
             Err(reason) => self.fence(&reason),
         }
     }

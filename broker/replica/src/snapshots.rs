@@ -227,6 +227,15 @@ fn write(
 }
 
 impl Replica {
+    /// As [`Self::snapshot_when_due`], but cheap enough for every batch. The search for a segment to free visits all
+    /// queues, so it is left to retention while the disk has space.
+    pub(super) fn snapshot_after_apply(&mut self, now: Instant) {
+        let unsaved = self.snapshots.bytes_since_newest(self.applied_end);
+        if self.snapshots.requested || unsaved >= self.snapshots.every || self.is_short_of_space() {
+            self.snapshot_when_due(now);
+        }
+    }
+
     /// Starts a snapshot when enough was applied since the last one, or when part of the log can be deleted after it.
     pub(super) fn snapshot_when_due(&mut self, now: Instant) {
         if self.snapshots.writing
