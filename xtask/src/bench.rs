@@ -1,34 +1,63 @@
-//! `cargo xtask bench`: measures release builds. Arguments go to `mainstay-bench send`.
+//! `cargo xtask bench`: measures release builds with `mainstay-bench`.
 
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use mainstay_clusters::{Step, output};
 
-use crate::images;
+use crate::{e2e, images};
+
+const COPY_JARS: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// The command of `mainstay-bench`
-    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart"])]
+    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat"])]
     what: String,
+    /// Compare with another broker instead. Needs a JDK with Maven, `ip`, and 20 GB of disk space
+    #[arg(long, value_parser = ["rocketmq"], conflicts_with = "what")]
+    versus: Option<String>,
     /// Its options, after `--`
     #[arg(last = true)]
     options: Vec<String>,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let programs = images::build_with("mainstay-bench")?;
     let directory = mainstay_clusters::work_folder();
-    std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-    let status = Command::new(programs.path("mainstay-bench")?)
-        .args([&arguments.what, "--broker"])
-        .arg(programs.path("mainstay-broker")?)
-        .arg("--directory")
-        .arg(directory)
-        .args(&arguments.options)
-        .status()
-        .context("start mainstay-bench")?;
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let jars = arguments.versus.as_ref().map(|_| fetch_rocketmq(&directory)).transpose()?;
+    let programs = images::build_for_bench()?;
+    let bench = programs.path("mainstay-bench")?;
+    let mut command = if jars.is_some() { with_loopback_only(bench) } else { Command::new(bench) };
+    match jars {
+        Some(jars) => command.args(["versus", "--jars"]).arg(jars),
+        None => command.arg(&arguments.what),
+    };
+    command.arg("--broker").arg(programs.path("mainstay-broker")?).arg("--directory").arg(directory);
+    let status = command.args(&arguments.options).status().context("start mainstay-bench")?;
     ensure!(status.success(), "mainstay-bench failed ({status})");
     Ok(())
+}
+
+/// Returns the folder with the jars. Maven keeps its downloads.
+fn fetch_rocketmq(directory: &Path) -> Result<PathBuf> {
+    let (step, jars) = (Step::start("fetching RocketMQ with Maven", ""), directory.join("rocketmq-jars"));
+    let _ = fs::remove_dir_all(&jars);
+    let mut maven = Command::new("mvn");
+    maven.args(["--batch-mode", "--quiet", COPY_JARS, "-DincludeScope=runtime", "--file"]);
+    maven.arg(e2e::repository().join("broker/bench/rocketmq/pom.xml"));
+    output(maven.arg(format!("-DoutputDirectory={}", jars.display())))?;
+    step.done();
+    Ok(jars)
+}
+
+/// RocketMQ listens on all interfaces without access control, so it gets a network of its own.
+fn with_loopback_only(program: &Path) -> Command {
+    let mut command = Command::new("unshare");
+    let script = r#"PATH="$PATH:/usr/sbin:/sbin" ip link set lo up && exec "$@""#;
+    command.args(["--map-root-user", "--net", "sh", "-c", script, "sh"]).arg(program);
+    command
 }

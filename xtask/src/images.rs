@@ -152,9 +152,9 @@ pub(crate) fn build_product() -> Result<Programs> {
     build_packages(Profile::Quick, product())
 }
 
-/// Builds broker, operator and command line as they ship, and one more program.
-pub(crate) fn build_with(program: &'static str) -> Result<Programs> {
-    build_packages(Profile::Release, product().chain([program]))
+/// Builds the broker as it ships, and the program that measures it.
+pub(crate) fn build_for_bench() -> Result<Programs> {
+    build_packages(Profile::Release, ["mainstay-broker", "mainstay-bench"].into_iter())
 }
 
 fn product() -> impl Iterator<Item = &'static str> + Clone {
@@ -165,10 +165,7 @@ fn build_packages(
     profile: Profile,
     packages: impl Iterator<Item = &'static str> + Clone,
 ) -> Result<Programs> {
-    let step = Step::start(
-        "building broker, operator and command line as static binaries",
-        "several minutes the first time",
-    );
+    let step = Step::start("building our programs as static binaries", "several minutes the first time");
     let binaries = build_binaries(profile, packages)?;
     step.done();
     Ok(Programs { binaries, tag: "dev" })

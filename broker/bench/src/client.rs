@@ -16,14 +16,17 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::connection::CLIENT_ID;
 use crate::consume::Filter;
 use crate::kinds::Kind;
-use crate::load::Workload;
+use crate::load::{Workload, numbered_topic};
 use crate::process::BrokerProcess;
 use crate::stats::{Latencies, Stats};
 
 /// Messages in one receive call.
 pub(crate) const RECEIVE_BATCH: i32 = 32;
+/// Bytes of the bodies where their size does not matter.
+pub(crate) const SMALL_BODY: usize = 16;
 /// Messages in one send call, if many are stored before a measurement.
 const SEND_BATCH: usize = 500;
 
@@ -58,7 +61,8 @@ impl BrokerClient {
 
     pub(crate) async fn create_topics(&self, count: usize) -> anyhow::Result<()> {
         for first in (0..count).step_by(64) {
-            let names: Vec<String> = (first..(first + 64).min(count)).map(|n| format!("topic-{n}")).collect();
+            let names: Vec<String> =
+                (first..(first + 64).min(count)).map(|n| numbered_topic(n as u32)).collect();
             let created = names.iter().map(|name| self.create_topic(name, TopicType::Normal, 1));
             futures::future::try_join_all(created).await?;
         }
@@ -90,9 +94,9 @@ impl BrokerClient {
         merge_latencies(workers.collect(), 1, workload.duration).await
     }
 
-    /// Sends at least `count` messages as fast as possible.
-    pub(crate) async fn store(&self, kind: Kind, count: usize) -> anyhow::Result<()> {
-        let body = Bytes::from_static(&[0x5a; 16]);
+    /// Sends at least `count` messages of `size` bytes as fast as possible.
+    pub(crate) async fn store(&self, kind: Kind, count: usize, size: usize) -> anyhow::Result<()> {
+        let body = Bytes::from(vec![0x5a; size]);
         let calls = count.div_ceil(SEND_BATCH);
         let workers = (0..8).map(|worker| {
             let (mut client, body) = (self.messaging.clone(), body.clone());
@@ -257,9 +261,9 @@ pub(crate) async fn acknowledge(
     ensure_ok(client.ack_message(with_client_id(request)).await?.into_inner().status.as_ref())
 }
 
-fn with_client_id<T>(message: T) -> Request<T> {
+pub(crate) fn with_client_id<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("x-mq-client-id", MetadataValue::from_static("mainstay-bench"));
+    request.metadata_mut().insert("x-mq-client-id", MetadataValue::from_static(CLIENT_ID));
     request
 }
 
@@ -267,7 +271,7 @@ pub(crate) fn resource(name: &str) -> Resource {
     Resource { resource_namespace: String::new(), name: name.to_owned() }
 }
 
-fn ensure_ok(status: Option<&mainstay_proto::rocketmq::Status>) -> anyhow::Result<()> {
+pub(crate) fn ensure_ok(status: Option<&mainstay_proto::rocketmq::Status>) -> anyhow::Result<()> {
     match status {
         Some(status) if status.code() != Code::Ok => bail!("refused: {} {}", status.code, status.message),
         _ => Ok(()),

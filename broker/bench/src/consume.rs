@@ -7,7 +7,7 @@ use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_proto::rocketmq::{FilterExpression, FilterType, Message};
 use tonic::transport::Endpoint;
 
-use crate::client::{BrokerClient, RECEIVE_BATCH, acknowledge, receive};
+use crate::client::{BrokerClient, RECEIVE_BATCH, SMALL_BODY, acknowledge, receive};
 use crate::kinds::Kind;
 use crate::load::Workload;
 use crate::stats::{Latencies, Stats};
@@ -105,7 +105,7 @@ impl BrokerClient {
         group: &str,
     ) -> anyhow::Result<Stats> {
         let kind = filter.kind();
-        self.store(kind, (workload.duration.as_secs() as usize + 1) * 200_000).await?;
+        self.store(kind, (workload.duration.as_secs() as usize + 1) * 400_000, SMALL_BODY).await?;
         let until = Instant::now() + workload.duration;
         let workers = (0..workload.in_flight / 8).map(|_| {
             let (mut client, group) = (self.messaging(), group.to_owned());

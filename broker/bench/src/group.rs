@@ -9,16 +9,17 @@ use mainstay_proto::control::{Role, StatusRequest};
 use tonic::transport::Endpoint;
 
 use crate::config::{Flush, Ports};
+use crate::cost::Server;
 use crate::process::BrokerProcess;
 
-const REPLICAS: usize = 3;
+pub(crate) const REPLICAS: usize = 3;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A Raft group whose leader serves clients.
 #[derive(Debug)]
 pub(crate) struct BrokerGroup {
     leader: String,
-    _members: Vec<BrokerProcess>,
+    members: Vec<BrokerProcess>,
 }
 
 impl BrokerGroup {
@@ -32,7 +33,11 @@ impl BrokerGroup {
         for member in &mut members {
             member.wait_ready().await?;
         }
-        Ok(Self { leader: format!("127.0.0.1:{}", leader.client), _members: members })
+        Ok(Self { leader: format!("127.0.0.1:{}", leader.client), members })
+    }
+
+    pub(crate) fn server(&self) -> Server {
+        Server::new(&self.leader, self.members.iter().map(BrokerProcess::process))
     }
 
     /// Address of the leader's client port.

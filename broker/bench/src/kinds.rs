@@ -10,15 +10,15 @@ use bytes::Bytes;
 use mainstay_proto::control::TopicType;
 use mainstay_proto::rocketmq::{Message, MessageType};
 
+use crate::ceiling::Stack;
 use crate::client::{BrokerClient, resource};
 use crate::config::Flush;
 use crate::consume::{self, Filter};
-use crate::load::{self, Workload};
+use crate::load::{self, QUEUES, Workload};
 use crate::memory;
 use crate::process::{self, BrokerProcess};
 use crate::stats::Stats;
 
-pub(crate) const QUEUES: u32 = 8;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Kinds of messages to send.
@@ -89,7 +89,7 @@ pub(crate) async fn measure(
     rounds: usize,
     thousands: usize,
 ) -> anyhow::Result<()> {
-    let ceiling = process::start_ceiling().await?;
+    let ceiling = process::start_ceiling(Stack::Tonic).await?;
     let broker = BrokerProcess::start(program, directory, Flush::Sync).await?;
     let client = BrokerClient::connect(&broker).await?;
     for kind in [Kind::Normal, Kind::Fifo(1), Kind::Delay, Kind::Transaction, Kind::Filterable] {

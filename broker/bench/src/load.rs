@@ -1,20 +1,23 @@
-//! Closed-loop senders: a fixed number of calls is in flight, and each answer is followed by the next call.
+//! Closed-loop load: a fixed number of calls is in flight, and each answer is followed by the next call. Each connection
+//! has a thread of its own.
 
+use std::cell::RefCell;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
+use futures::future::try_join_all;
+use futures::stream::{FuturesUnordered, TryStreamExt};
 use mainstay_proto::rocketmq::{
-    Code, Encoding, Message, MessageType, Resource, SendMessageRequest, SystemProperties,
+    Code, Encoding, Message, MessageType, Resource, SendMessageRequest, SendMessageResponse, Status,
+    SystemProperties,
 };
-use tonic::Request;
-use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
 
+use crate::connection::Connection;
 use crate::stats::{Latencies, Stats};
 
-const TOPIC: &str = "bench";
+pub(crate) const TOPIC: &str = "bench";
+pub(crate) const QUEUES: u32 = 8;
 
 /// The load: the kind of messages, and how many at a time.
 #[derive(Debug, Clone)]
@@ -28,54 +31,149 @@ pub(crate) struct Workload {
     pub(crate) duration: Duration,
 }
 
-/// Measures sending for the workload's duration, after a warm-up of a quarter of it. A refused message is an error.
-pub(crate) async fn send(address: &str, workload: &Workload) -> anyhow::Result<Stats> {
-    let mut channels = Vec::new();
-    for _ in 0..workload.connections {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
-        channels.push(endpoint.connect().await.with_context(|| format!("cannot connect to {address}"))?);
+impl Workload {
+    /// Single messages of 1 KiB, 64 in flight on one connection.
+    pub(crate) const fn usual(seconds: u64) -> Self {
+        Self { in_flight: 64, connections: 1, size: 1024, batch: 1, duration: Duration::from_secs(seconds) }
     }
-    let measured_from = Instant::now() + workload.duration / 4;
-    let until = measured_from + workload.duration;
-    let senders: Vec<_> = (0..workload.in_flight)
-        .map(|number| {
-            let channel = channels[number % channels.len()].clone();
-            tokio::spawn(sender(channel, workload.clone(), measured_from, until))
-        })
-        .collect();
-    let mut latencies = Latencies::new()?;
-    for sender in senders {
-        latencies.add(&sender.await??)?;
+
+    /// The time before the measurement.
+    pub(crate) fn warm_up(&self) -> Duration {
+        self.duration / 4
     }
-    Ok(latencies.stats(workload.batch, workload.duration))
 }
 
-async fn sender(
-    channel: Channel,
-    workload: Workload,
-    measured_from: Instant,
-    until: Instant,
-) -> anyhow::Result<Latencies> {
-    let mut client = MessagingServiceClient::new(channel);
-    let body = Bytes::from(vec![0x5a; workload.size]);
-    let mut latencies = Latencies::new()?;
-    loop {
-        let before = Instant::now();
-        if before >= until {
-            return Ok(latencies);
-        }
-        let messages = (0..workload.batch).map(|_| message(&body)).collect();
-        let mut request = Request::new(SendMessageRequest { messages });
-        request.metadata_mut().insert("x-mq-client-id", MetadataValue::from_static("mainstay-bench"));
-        let response = client.send_message(request).await?.into_inner();
-        if let Some(status) = response.status.filter(|status| status.code() != Code::Ok) {
-            bail!("refused: {} {}", status.code, status.message);
-        }
-        let answered = Instant::now();
-        if before >= measured_from && answered <= until {
-            latencies.record(answered - before)?;
-        }
+/// What each of the loops repeats.
+pub(crate) trait Operation: Clone + Send + 'static {
+    /// Returns how many messages it has moved, or the status with which the broker has refused.
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Result<usize, Status>>;
+}
+
+/// The result of a load that brokers may refuse in part.
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) stats: Stats,
+    pub(crate) refusals: Vec<Status>,
+}
+
+/// Measures sending for the workload's duration, after a warm-up. A refused message is an error.
+pub(crate) async fn send(address: &str, workload: &Workload) -> anyhow::Result<Stats> {
+    let Outcome { stats, refusals } = repeat(address, workload, Sending::new(workload)).await?;
+    match refusals.first() {
+        Some(status) => bail!("refused: {} {}", status.code, status.message),
+        None => Ok(stats),
     }
+}
+
+pub(crate) async fn repeat(
+    address: &str,
+    workload: &Workload,
+    operation: impl Operation,
+) -> anyhow::Result<Outcome> {
+    let from = Instant::now() + workload.warm_up();
+    let until = from + workload.duration;
+    let threads = (0..workload.connections).map(|first| {
+        let (address, operation) = (address.to_owned(), operation.clone());
+        let loops = (first..workload.in_flight).step_by(workload.connections).count();
+        tokio::task::spawn_blocking(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(tokio::task::coop::unconstrained(on_connection(
+                &address, loops, &operation, from, until,
+            )))
+        })
+    });
+    let mut all = Tally::new()?;
+    for tally in try_join_all(threads).await? {
+        let Tally { latencies, messages, refusals } = tally?;
+        all.latencies.add(&latencies)?;
+        all.messages += messages;
+        all.refusals.extend(refusals);
+    }
+    let per_second = all.messages as f64 / workload.duration.as_secs_f64();
+    Ok(Outcome {
+        stats: Stats { per_second, ..all.latencies.stats(1, workload.duration) },
+        refusals: all.refusals,
+    })
+}
+
+struct Tally {
+    latencies: Latencies,
+    messages: usize,
+    refusals: Vec<Status>,
+}
+
+impl Tally {
+    fn new() -> anyhow::Result<Self> {
+        Ok(Self { latencies: Latencies::new()?, messages: 0, refusals: Vec::new() })
+    }
+}
+
+/// Counts the operations that end between `from` and `until`.
+async fn on_connection(
+    address: &str,
+    loops: usize,
+    operation: &impl Operation,
+    from: Instant,
+    until: Instant,
+) -> anyhow::Result<Tally> {
+    let (connection, tally) = (Connection::open(address).await?, RefCell::new(Tally::new()?));
+    let run = async || {
+        let mut before = Instant::now();
+        while before < until {
+            let outcome = operation.run(&connection).await?;
+            let (now, mut tally) = (Instant::now(), tally.borrow_mut());
+            match outcome {
+                Ok(messages) if (from..until).contains(&now) => {
+                    tally.latencies.record(now - before)?;
+                    tally.messages += messages;
+                }
+                Ok(_) => {}
+                Err(status) => tally.refusals.push(status),
+            }
+            before = now;
+        }
+        anyhow::Ok(())
+    };
+    (0..loops).map(|_| run()).collect::<FuturesUnordered<_>>().try_collect::<()>().await?;
+    Ok(tally.into_inner())
+}
+
+/// Sends messages to a random queue.
+#[derive(Debug, Clone)]
+pub(crate) struct Sending {
+    body: Bytes,
+    batch: usize,
+    /// Sends to a random one of so many numbered topics, in place of [`TOPIC`].
+    pub(crate) topics: Option<u32>,
+}
+
+impl Sending {
+    pub(crate) fn new(workload: &Workload) -> Self {
+        let body = std::iter::repeat_with(rand::random::<u8>).take(workload.size).collect();
+        Self { body, batch: workload.batch, topics: None }
+    }
+}
+
+impl Operation for Sending {
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Result<usize, Status>> {
+        let random = rand::random::<u32>();
+        let next = |_| {
+            let mut message = message(&self.body);
+            message.system_properties.get_or_insert_default().queue_id = (random % QUEUES) as i32;
+            if let Some(topics) = self.topics {
+                message.topic.get_or_insert_default().name = numbered_topic(random % topics);
+            }
+            message
+        };
+        let request = SendMessageRequest { messages: (0..self.batch).map(next).collect() };
+        let response: Option<SendMessageResponse> = connection.call("SendMessage", &request).await?.pop();
+        let status = response.and_then(|response| response.status).context("a send has no status")?;
+        Ok(if status.code() == Code::Ok { Ok(self.batch) } else { Err(status) })
+    }
+}
+
+pub(crate) fn numbered_topic(number: u32) -> String {
+    format!("topic-{number}")
 }
 
 pub(crate) fn message(body: &Bytes) -> Message {

@@ -8,8 +8,11 @@ mod ceiling;
 mod classic;
 mod client;
 mod config;
+mod connection;
 mod consume;
+mod cost;
 mod disk;
+mod flat;
 mod group;
 mod kinds;
 mod load;
@@ -20,13 +23,15 @@ mod process;
 mod report;
 mod restart;
 mod stats;
+mod versus;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 
+use crate::ceiling::Stack;
 use crate::config::Flush;
 use crate::group::BrokerGroup;
 use crate::load::Workload;
@@ -41,6 +46,12 @@ use crate::stats::Stats;
     about = "Measures brokers, compared with the limits of the machine"
 )]
 struct Cli {
+    /// The broker program. By default, `mainstay-broker` in the folder of this program.
+    #[arg(long, global = true)]
+    broker: Option<PathBuf>,
+    /// Folder for the data of brokers and of the fdatasync measurement. Must be on a real disk.
+    #[arg(long, global = true, default_value = ".")]
+    directory: PathBuf,
     #[command(subcommand)]
     command: Command,
 }
@@ -55,19 +66,17 @@ enum Command {
     Kinds(Kinds),
     /// Measure how long a killed broker with a large log takes to serve again.
     Restart(Restart),
-    /// The gRPC server without a broker. `send` and `kinds` start it as a process of its own.
+    /// Measure sends beside many topics, connections, timers and stored messages.
+    Flat(Flat),
+    /// Measure Mainstay beside Apache RocketMQ. Its gRPC port listens on all interfaces.
+    Versus(versus::Versus),
+    /// A gRPC server without a broker. The other commands start it as a process of its own.
     #[command(hide = true)]
-    CeilingServer,
+    CeilingServer { stack: Stack },
 }
 
 #[derive(Debug, Args)]
 struct Send {
-    /// The broker program. By default, `mainstay-broker` in the folder of this program.
-    #[arg(long)]
-    broker: Option<PathBuf>,
-    /// Folder for the data of brokers and of the fdatasync measurement. Must be on a real disk.
-    #[arg(long, default_value = ".")]
-    directory: PathBuf,
     /// Number of calls in flight.
     #[arg(long, default_value_t = 64)]
     in_flight: usize,
@@ -91,12 +100,6 @@ struct Send {
 
 #[derive(Debug, Args)]
 struct Kinds {
-    /// The broker program. By default, `mainstay-broker` in the folder of this program.
-    #[arg(long)]
-    broker: Option<PathBuf>,
-    /// Folder for the data of brokers. Must be on a real disk.
-    #[arg(long, default_value = ".")]
-    directory: PathBuf,
     /// Number of calls in flight.
     #[arg(long, default_value_t = 64)]
     in_flight: usize,
@@ -115,12 +118,6 @@ struct Kinds {
 
 #[derive(Debug, Args)]
 struct Restart {
-    /// The broker program. By default, `mainstay-broker` in the folder of this program.
-    #[arg(long)]
-    broker: Option<PathBuf>,
-    /// Folder for the data of the broker.
-    #[arg(long, default_value = ".")]
-    directory: PathBuf,
     /// Size of the log in GiB.
     #[arg(long, default_value_t = 10)]
     gib: u64,
@@ -133,12 +130,6 @@ struct Restart {
 
 #[derive(Debug, Args)]
 struct Classic {
-    /// The broker program. By default, `mainstay-broker` in the folder of this program.
-    #[arg(long)]
-    broker: Option<PathBuf>,
-    /// Folder for the data of the broker. Must be on a real disk.
-    #[arg(long, default_value = ".")]
-    directory: PathBuf,
     /// Duration of one measurement in seconds.
     #[arg(long, default_value_t = 3)]
     seconds: u64,
@@ -146,36 +137,39 @@ struct Classic {
     rounds: usize,
 }
 
+#[derive(Debug, Args)]
+struct Flat {
+    /// Number of stored messages in millions. Each million takes about 200 MB of the disk.
+    #[arg(long, default_value_t = 100)]
+    millions: usize,
+    /// Duration of one measurement in seconds.
+    #[arg(long, default_value_t = 2)]
+    seconds: u64,
+    #[arg(long, default_value_t = 5)]
+    rounds: usize,
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    match Cli::parse().command {
-        Command::CeilingServer => ceiling::serve().await,
-        Command::Send(send) => run_send(send).await,
-        Command::Classic(Classic { broker, directory, seconds, rounds }) => {
-            let workload = Workload {
-                in_flight: 64,
-                connections: 1,
-                size: 1024,
-                batch: 1,
-                duration: Duration::from_secs(seconds),
-            };
-            classic::measure(&broker_program(broker)?, &directory, &workload, rounds).await
+    let Cli { broker, directory, command } = Cli::parse();
+    let (broker, directory) = (&broker_program(broker)?, &directory);
+    match command {
+        Command::CeilingServer { stack } => ceiling::serve(stack).await,
+        Command::Send(send) => run_send(broker, directory, send).await,
+        Command::Classic(Classic { seconds, rounds }) => {
+            classic::measure(broker, directory, &Workload::usual(seconds), rounds).await
         }
-        Command::Kinds(kinds) => {
-            let workload = Workload {
-                in_flight: kinds.in_flight,
-                connections: 1,
-                size: kinds.size,
-                batch: 1,
-                duration: Duration::from_secs(kinds.seconds),
-            };
-            let broker = broker_program(kinds.broker)?;
-            kinds::measure(&broker, &kinds.directory, &workload, kinds.rounds, kinds.thousands).await
+        Command::Kinds(Kinds { in_flight, size, seconds, rounds, thousands }) => {
+            let workload = Workload { in_flight, size, ..Workload::usual(seconds) };
+            kinds::measure(broker, directory, &workload, rounds, thousands).await
         }
-        Command::Restart(restart) => {
-            let Restart { broker, directory, gib, size, rounds } = restart;
-            restart::measure(&broker_program(broker)?, &directory, gib, size, rounds).await
+        Command::Restart(Restart { gib, size, rounds }) => {
+            restart::measure(broker, directory, gib, size, rounds).await
         }
+        Command::Flat(Flat { millions, seconds, rounds }) => {
+            flat::measure(broker, directory, &Workload::usual(seconds), rounds, millions).await
+        }
+        Command::Versus(options) => versus::measure(broker, directory, &options).await,
     }
 }
 
@@ -188,8 +182,7 @@ fn broker_program(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     }
 }
 
-async fn run_send(send: Send) -> anyhow::Result<()> {
-    let broker = broker_program(send.broker.clone())?;
+async fn run_send(broker: &Path, directory: &Path, send: Send) -> anyhow::Result<()> {
     let workload = Workload {
         in_flight: send.in_flight,
         connections: send.connections,
@@ -197,15 +190,15 @@ async fn run_send(send: Send) -> anyhow::Result<()> {
         batch: send.batch,
         duration: Duration::from_secs(send.seconds),
     };
-    let ceiling = process::start_ceiling().await?;
-    let sync = BrokerProcess::start(&broker, &send.directory, Flush::Sync).await?;
-    let r#async = BrokerProcess::start(&broker, &send.directory, Flush::Async).await?;
-    let group = BrokerGroup::start(&broker, &send.directory).await?;
+    let ceiling = process::start_ceiling(Stack::Tonic).await?;
+    let sync = BrokerProcess::start(broker, directory, Flush::Sync).await?;
+    let r#async = BrokerProcess::start(broker, directory, Flush::Async).await?;
+    let group = BrokerGroup::start(broker, directory).await?;
     let single = Workload { in_flight: 1, connections: 1, batch: 1, ..workload.clone() };
     let mut report = Report::new(&workload, &[&sync, &r#async]);
     for round in 1..=send.rounds {
         eprintln!("round {round} of {}", send.rounds);
-        for (what, stats) in measure_ceilings(&send, workload.duration).await? {
+        for (what, stats) in measure_ceilings(directory, &send, workload.duration).await? {
             report.add(what, stats);
         }
         report.add(Measurement::Echo, load::send(ceiling.address(), &workload).await?);
@@ -220,8 +213,12 @@ async fn run_send(send: Send) -> anyhow::Result<()> {
 }
 
 /// Measures the disk, the network and the log without a broker.
-async fn measure_ceilings(send: &Send, duration: Duration) -> anyhow::Result<[(Measurement, Stats); 4]> {
-    let (directory, in_flight, size) = (send.directory.clone(), send.in_flight, send.size);
+async fn measure_ceilings(
+    directory: &Path,
+    send: &Send,
+    duration: Duration,
+) -> anyhow::Result<[(Measurement, Stats); 4]> {
+    let (directory, in_flight, size) = (directory.to_owned(), send.in_flight, send.size);
     let measure = move || -> anyhow::Result<_> {
         Ok([
             (Measurement::Disk, disk::probe(&directory, disk::SMALL_WRITE, duration)?),

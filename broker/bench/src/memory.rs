@@ -4,9 +4,10 @@ use std::path::Path;
 
 use mainstay_proto::control::TopicType;
 
-use crate::client::BrokerClient;
+use crate::client::{BrokerClient, SMALL_BODY};
 use crate::config::Flush;
-use crate::kinds::{Kind, QUEUES};
+use crate::kinds::Kind;
+use crate::load::QUEUES;
 use crate::process::BrokerProcess;
 
 /// Enough queues to receive all messages without acknowledging any: a queue allows 10,000 unacknowledged messages.
@@ -30,11 +31,11 @@ pub(crate) async fn measure(program: &Path, directory: &Path, thousands: usize) 
             "topics of one queue" => client.create_topics(count).await?,
             "delayed" => {
                 client.create_topic(Kind::Delay.topic().0, TopicType::Delay, QUEUES).await?;
-                client.store(Kind::Delay, count).await?;
+                client.store(Kind::Delay, count, SMALL_BODY).await?;
             }
             _ => {
                 client.create_topic(Kind::Normal.topic().0, TopicType::Normal, UNACKNOWLEDGED_QUEUES).await?;
-                client.store(Kind::Normal, count).await?;
+                client.store(Kind::Normal, count, SMALL_BODY).await?;
                 if what == "unacknowledged" {
                     client.receive_without_ack(count).await?;
                 }

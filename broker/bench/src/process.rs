@@ -10,7 +10,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
+use crate::ceiling::Stack;
 use crate::config::{self, Flush, Ports};
+use crate::cost::Server;
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -18,18 +20,22 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(crate) struct CeilingProcess {
     address: String,
-    _child: Child,
+    child: Child,
 }
 
 impl CeilingProcess {
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
+
+    pub(crate) fn server(&self) -> Server {
+        Server::new(&self.address, [&self.child])
+    }
 }
 
-pub(crate) async fn start_ceiling() -> anyhow::Result<CeilingProcess> {
+pub(crate) async fn start_ceiling(stack: Stack) -> anyhow::Result<CeilingProcess> {
     let mut child = Command::new(std::env::current_exe()?)
-        .arg("ceiling-server")
+        .args(["ceiling-server", &format!("{stack:?}").to_lowercase()])
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -37,7 +43,7 @@ pub(crate) async fn start_ceiling() -> anyhow::Result<CeilingProcess> {
     let stdout = child.stdout.take().context("the ceiling server has no output")?;
     let address =
         BufReader::new(stdout).lines().next_line().await?.context("the ceiling server printed no address")?;
-    Ok(CeilingProcess { address, _child: child })
+    Ok(CeilingProcess { address, child })
 }
 
 /// A broker with a new data folder.
@@ -125,6 +131,14 @@ impl BrokerProcess {
     /// Address of the client port.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.ports.client)
+    }
+
+    pub(crate) const fn process(&self) -> &Child {
+        &self.child
+    }
+
+    pub(crate) fn server(&self) -> Server {
+        Server::new(&self.address(), [&self.child])
     }
 
     pub(crate) const fn flush(&self) -> Flush {

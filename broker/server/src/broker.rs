@@ -24,8 +24,8 @@ use crate::memory::Budget;
 use crate::metrics::{BrokerMetrics, GroupMetrics, registry};
 use crate::peers::replication::{Connector, Identity, ReplicationService};
 use crate::peers::{Cluster, Credentials};
-use crate::rocketmq::ClientApi;
 use crate::rocketmq::classic::ClassicApi;
+use crate::rocketmq::{ClientApi, Dispatcher};
 
 /// Why a broker did not start, or cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -166,7 +166,7 @@ impl Broker {
         let (stop_clients, stop_rest) = (CancellationToken::new(), CancellationToken::new());
         let group = replica.handle.clone();
         let stop = stop_clients.clone();
-        let api = ClientApi::start(Arc::clone(&config), group.clone(), cluster.clone(), budget.clone(), stop);
+        let api = ClientApi::start(Arc::clone(&config), group.clone(), cluster.clone(), budget, stop);
         let fs = Arc::clone(&replica.fs);
         let admin = AdminService::new(Arc::clone(&config), group.clone(), cluster.clone(), api.clone(), fs);
         let classic = ClassicApi::start(api.clone(), admin.clone());
@@ -202,10 +202,10 @@ impl Broker {
         if let Some(certificate) = config.certificate.clone() {
             tasks.push(tokio::spawn(certificate.reload_on_change(stop_rest.clone())));
         }
-        let routes = Routes::new(api.for_clients());
+        let dispatcher = Arc::new(Dispatcher::new(&api));
+        let grpc = move |request| dispatcher.answer(request);
         let classic = move |connection| classic.clone().serve(connection);
-        let serving = ports.client.serve(routes, classic, budget, stop_clients.clone());
-        let clients = tokio::spawn(log_failure("client port", serving));
+        let clients = tokio::spawn(ports.client.serve(grpc, classic, stop_clients.clone()));
         Self { group, stopping, stop_clients, stop_rest, clients, tasks, fatal: replica.read_handle.fatal }
     }
 

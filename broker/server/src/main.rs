@@ -22,6 +22,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::logging::LogFormat;
 
+/// The allocator of the C library takes a sixth of the processor time of a send.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Access key of a `dev` broker's administrator.
 const DEV_ADMIN: &str = "admin";
 /// Retention of a `dev` broker in hours, so that it does not fill the disk.

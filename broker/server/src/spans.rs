@@ -10,13 +10,15 @@ use tracing::{Span, debug_span};
 pub const TARGET: &str = "mainstay::path";
 
 /// The span of a call.
-pub(crate) fn of_call(request: &::http::Request<()>) -> Span {
+pub(crate) fn of_call<B>(request: &::http::Request<B>) -> Span {
     let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
-    let name = request.uri().path().rsplit('/').next().unwrap_or_default();
-    let client = text("x-mq-client-id");
-    let span =
-        debug_span!(target: TARGET, "call", otel.name = name, otel.kind = "server", rpc = name, client);
-    export::set_parent(&span, text("traceparent"));
+    let name = || request.uri().path().rsplit('/').next().unwrap_or_default();
+    let span = debug_span!(
+        target: TARGET, "call", otel.name = name(), otel.kind = "server", rpc = name(), client = text("x-mq-client-id")
+    );
+    if !span.is_disabled() {
+        export::set_parent(&span, text("traceparent"));
+    }
     span
 }
 
@@ -57,7 +59,7 @@ mod export {
     }
 
     pub(super) fn set_parent(span: &Span, traceparent: &str) {
-        if !span.is_disabled() && !traceparent.is_empty() {
+        if !traceparent.is_empty() {
             // Fails only if no collector is configured.
             let _ = span.set_parent(context(traceparent));
         }

@@ -14,7 +14,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::CONNECTION_WINDOW;
+use super::http2::CONNECTION_WINDOW;
 
 /// Where a client is, which decides the addresses in its routes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

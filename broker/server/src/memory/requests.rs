@@ -10,19 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Request, Response};
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use mainstay_proto::rocketmq::{Code, SendMessageResponse, Status as WireStatus};
 use parking_lot::Mutex;
-use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
-use tower::{Layer, Service};
+use tower::Service;
 
 use super::{Budget, CallShares, Reservation, Share, UNIT};
+use crate::listen::unary::{self, PREFIX_LEN};
 use crate::listen::{PeerInfo, STREAM_WINDOW};
 use crate::rocketmq::caller::{ReceivedAt, unary_deadline};
 use crate::rocketmq::limits::MAX_CALL_BYTES;
@@ -31,29 +31,14 @@ use crate::rocketmq::limits::MAX_CALL_BYTES;
 const CALL_BYTES: usize = 2 << 10;
 /// Memory that a long poll needs in addition to its request.
 const POLL_BYTES: usize = 8 << 10;
-/// Compression flag and length in front of each message of a gRPC stream.
-const PREFIX_LEN: usize = 5;
 const REFUSED: &str = "the broker's memory for requests is in use; nothing was done, try again later";
 
 type SharedReservation = Arc<Mutex<Option<Reservation>>>;
 
-/// Wraps services in [`MemoryLimited`].
-#[derive(Debug, Clone)]
-pub(crate) struct MemoryLimitLayer {
-    budget: Budget,
-}
-
-impl MemoryLimitLayer {
-    pub(crate) const fn new(budget: Budget) -> Self {
-        Self { budget }
-    }
-}
-
-impl<S> Layer<S> for MemoryLimitLayer {
-    type Service = MemoryLimited<S>;
-
-    fn layer(&self, inner: S) -> MemoryLimited<S> {
-        MemoryLimited { inner, budget: self.budget.clone() }
+impl CallShares {
+    /// Reserves the memory of a unary call whose message has this many bytes, without waiting.
+    pub(crate) fn try_reserve_call(&self, length: usize) -> Option<Reservation> {
+        self.of(length).try_reserve(CALL_BYTES + length)
     }
 }
 
@@ -62,6 +47,12 @@ impl<S> Layer<S> for MemoryLimitLayer {
 pub(crate) struct MemoryLimited<S> {
     inner: S,
     budget: Budget,
+}
+
+impl<S> MemoryLimited<S> {
+    pub(crate) const fn new(inner: S, budget: Budget) -> Self {
+        Self { inner, budget }
+    }
 }
 
 /// Decides which share a request uses and how long it keeps its memory.
@@ -258,44 +249,7 @@ impl HttpBody for MemoryLimitedBody {
 /// A `TOO_MANY_REQUESTS` response for any call: every response message has its status in the first field.
 fn too_many_requests() -> Response<Body> {
     let status = WireStatus { code: Code::TooManyRequests.into(), message: REFUSED.to_owned() };
-    let message =
-        SendMessageResponse { status: Some(status), ..SendMessageResponse::default() }.encode_to_vec();
-    let mut bytes = BytesMut::with_capacity(PREFIX_LEN + message.len());
-    bytes.put_u8(0);
-    bytes.put_u32(message.len() as u32);
-    bytes.extend_from_slice(&message);
-    let mut response = Response::new(Body::new(UnaryBody { message: Some(bytes.freeze()), is_ended: false }));
-    response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
-}
-
-/// Body of a successful gRPC response with one message.
-struct UnaryBody {
-    message: Option<Bytes>,
-    is_ended: bool,
-}
-
-impl HttpBody for UnaryBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = self.get_mut();
-        if let Some(message) = this.message.take() {
-            return Poll::Ready(Some(Ok(Frame::data(message))));
-        }
-        if std::mem::replace(&mut this.is_ended, true) {
-            return Poll::Ready(None);
-        }
-        let trailers = HeaderMap::from_iter([(
-            http::HeaderName::from_static("grpc-status"),
-            HeaderValue::from_static("0"),
-        )]);
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
-    }
+    unary::response(&SendMessageResponse { status: Some(status), ..SendMessageResponse::default() })
 }
 
 /// Finds message boundaries in the bytes of a gRPC stream.
@@ -338,6 +292,9 @@ mod tests {
     use std::convert::Infallible;
     use std::time::Duration;
 
+    use http::HeaderValue;
+    use prost::Message as _;
+
     use super::super::MIN_BUDGET;
     use super::*;
 
@@ -368,7 +325,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_stalls_releases_its_memory_at_its_deadline() {
         let budget = Budget::new(MIN_BUDGET);
-        let mut service = MemoryLimitLayer::new(budget.clone()).layer(tower::service_fn(reads_all));
+        let mut service = MemoryLimited::new(tower::service_fn(reads_all), budget.clone());
         let beginning = Bytes::from(message(4 << 20)).slice(..100);
         let mut request = Request::new(Body::new(Stalled(Some(beginning))));
         request.headers_mut().insert("grpc-timeout", HeaderValue::from_static("50m"));
@@ -381,7 +338,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_without_end_of_stream_releases_its_memory_at_its_deadline() {
         let budget = Budget::new(MIN_BUDGET);
-        let mut service = MemoryLimitLayer::new(budget.clone()).layer(tower::service_fn(reads_all));
+        let mut service = MemoryLimited::new(tower::service_fn(reads_all), budget.clone());
         let mut request = Request::new(Body::new(Stalled(Some(Bytes::from(message(4 << 20))))));
         request.headers_mut().insert("grpc-timeout", HeaderValue::from_static("50m"));
         let response = service.call(request);
@@ -394,7 +351,7 @@ mod tests {
     async fn a_call_without_memory_is_answered_with_too_many_requests() {
         let budget = Budget::new(MIN_BUDGET);
         let _all = budget.requests.of(4 << 20).try_reserve(usize::MAX).unwrap();
-        let mut service = MemoryLimitLayer::new(budget.clone()).layer(tower::service_fn(reads_all));
+        let mut service = MemoryLimited::new(tower::service_fn(reads_all), budget.clone());
         let mut request = Request::new(Body::new(Stalled(Some(Bytes::from(message(4 << 20))))));
         request.headers_mut().insert("grpc-timeout", HeaderValue::from_static("50m"));
         let mut answer = service.call(request).await.unwrap().into_body();

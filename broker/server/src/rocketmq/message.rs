@@ -2,7 +2,6 @@
 //!
 //! Bodies are shared, never copied, and never re-encoded.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use mainstay_messaging::{Delivery, MessageKind, Publish, QueueId, QueueOffset, TopicName};
@@ -190,13 +189,8 @@ fn system_properties(stored: Publish) -> SystemProperties {
 
 /// The body's MD5 in upper-case hex. Every official client can verify it.
 fn body_digest(body: &[u8]) -> Digest {
-    let hash = Md5::digest(body);
-    let mut checksum = String::with_capacity(2 * hash.len());
-    for byte in hash {
-        // Writing to a String does not fail.
-        let _ = write!(checksum, "{byte:02X}");
-    }
-    Digest { r#type: DigestType::Md5 as i32, checksum }
+    let hash = u128::from_be_bytes(Md5::digest(body).into());
+    Digest { r#type: DigestType::Md5 as i32, checksum: format!("{hash:032X}") }
 }
 
 #[cfg(test)]

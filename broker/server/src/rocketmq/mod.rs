@@ -2,7 +2,7 @@
 //!
 //! Every call is independent of earlier calls: clients may switch brokers at any time.
 //!
-//! - `service`: the gRPC service. `auth`: authentication and authorization of its calls.
+//! - `dispatch`, `service`: the gRPC service. `auth`: authentication and authorization of its calls.
 //! - `classic`: the remoting protocol of older clients, on the same catalog, forwarder and users.
 //! - `forward`: runs calls on the leader of their broker group.
 //! - Calls: `send`, `receive`, `pull`, `acknowledge`, `change_visibility`, `dead_letter`, `end_transaction`, `recall`,
@@ -26,6 +26,7 @@ mod clients;
 pub(crate) mod compression;
 mod dead_letter;
 mod delivery_stream;
+mod dispatch;
 mod end_transaction;
 mod error_codes;
 mod filter;
@@ -70,6 +71,7 @@ use self::auto_renewal::Renewals;
 use self::caller::Origin;
 use self::catalog::Catalog;
 use self::clients::Clients;
+pub(crate) use self::dispatch::Dispatcher;
 use self::filter::Filters;
 use self::forward::Forwarder;
 use self::limits::MAX_CALL_BYTES;
@@ -168,13 +170,6 @@ impl ClientApi {
     /// The broker group with this broker name.
     fn group_of_broker(&self, name: &str) -> Option<GroupId> {
         route::group_of_broker(&self.inner.config, &self.inner.cluster.addresses().groups, name)
-    }
-
-    /// The service for the client port.
-    pub fn for_clients(&self) -> MessagingServiceServer<ClientService> {
-        let service = ClientService::new(self.clone(), Origin::Client);
-        let max_bytes = MAX_CALL_BYTES.min(self.inner.budget.requests.largest());
-        limited(MessagingServiceServer::new(service)).max_decoding_message_size(max_bytes)
     }
 
     /// The service for the internal port, where other brokers forward calls of their clients. It does not check rights,
