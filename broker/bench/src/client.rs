@@ -16,7 +16,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::connection::CLIENT_ID;
+use crate::connection::CLIENT_METADATA;
 use crate::consume::Filter;
 use crate::kinds::Kind;
 use crate::load::{Workload, numbered_topic};
@@ -263,7 +263,9 @@ pub(crate) async fn acknowledge(
 
 pub(crate) fn with_client_id<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("x-mq-client-id", MetadataValue::from_static(CLIENT_ID));
+    for (name, value) in CLIENT_METADATA {
+        request.metadata_mut().insert(name, MetadataValue::from_static(value));
+    }
     request
 }
 

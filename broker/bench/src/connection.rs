@@ -10,14 +10,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use prost::Message;
 use tokio::net::TcpStream;
 
-pub(crate) const CLIENT_ID: &str = "mainstay-bench";
 const PREFIX_LEN: usize = 5;
 const WINDOW: u32 = 16 << 20;
-const METADATA: [(&str, &str); 8] = [
-    ("content-type", "application/grpc"),
-    ("te", "trailers"),
-    ("grpc-timeout", "10S"),
-    ("x-mq-client-id", CLIENT_ID),
+const GRPC_HEADERS: [(&str, &str); 3] =
+    [("content-type", "application/grpc"), ("te", "trailers"), ("grpc-timeout", "10S")];
+/// How a client describes itself.
+pub(crate) const CLIENT_METADATA: [(&str, &str); 5] = [
+    ("x-mq-client-id", "mainstay-bench"),
     ("x-mq-language", "JAVA"),
     ("x-mq-client-version", "5.0.8"),
     ("x-mq-protocol", "v2"),
@@ -43,7 +42,7 @@ impl Connection {
         let (sender, connection) = settings.handshake(socket).await?;
         tokio::spawn(connection);
         let header = |(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
-        let metadata = METADATA.into_iter().map(header).collect();
+        let metadata = GRPC_HEADERS.into_iter().chain(CLIENT_METADATA).map(header).collect();
         let service = format!("http://{address}/apache.rocketmq.v2.MessagingService/");
         Ok(Self { service, sender, metadata, calls: Cell::new(0) })
     }

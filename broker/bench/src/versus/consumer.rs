@@ -70,6 +70,7 @@ fn settings() -> Settings {
     Settings {
         client_type: Some(ClientType::SimpleConsumer.into()),
         request_timeout: Some(POLL),
+        user_agent: Some(Ua { language: Language::Java.into(), ..Ua::default() }),
         pub_sub: Some(PubSub::Subscription(Subscription {
             group: Some(resource(GROUP)),
             subscriptions: vec![entry],

@@ -10,6 +10,9 @@ use tokio::sync::Semaphore;
 
 /// Concurrent reads from the disk. The limit bounds memory: each read holds all batches that it has read.
 const MAX_PARALLEL_READS: usize = 4;
+/// Bytes that one read brings into the log's cache beyond what it was asked for. The smallest cache has room for all
+/// concurrent reads.
+const READ_AHEAD_BYTES: usize = 512 << 10;
 
 pub(super) struct BatchReader {
     log: Log,
@@ -33,8 +36,9 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    /// Reads the batches of `records`, each batch once.
-    pub(super) async fn read(reader: &BatchReader, records: &[RecordId]) -> Self {
+    /// Reads the batches of `records`, each batch once. If that needs the disk, the batches of the `next` records come
+    /// into the cache, so that they need no further change of threads.
+    pub(super) async fn read(reader: &BatchReader, records: &[RecordId], next: &[RecordId]) -> Self {
         let mut indexes: Vec<_> = records.iter().map(|record| record.index).collect();
         indexes.sort_unstable();
         indexes.dedup();
@@ -49,7 +53,9 @@ impl Batches {
         if !indexes.is_empty() {
             // The semaphore is never closed, so waiting cannot fail.
             let _reads = reader.reads.acquire().await;
-            read.extend(from_disk(reader.log.clone(), indexes).await);
+            let mut next: Vec<_> = next.iter().map(|record| record.index).collect();
+            next.dedup();
+            read.extend(from_disk(reader.log.clone(), indexes, next).await);
         }
         Self { read }
     }
@@ -72,13 +78,32 @@ impl Batches {
     }
 }
 
-async fn from_disk(log: Log, indexes: Vec<LogIndex>) -> Vec<(LogIndex, Result<Batch, Arc<str>>)> {
+async fn from_disk(
+    log: Log,
+    indexes: Vec<LogIndex>,
+    next: Vec<LogIndex>,
+) -> Vec<(LogIndex, Result<Batch, Arc<str>>)> {
     let text = |error: &dyn fmt::Display| Arc::from(error.to_string());
     let all = indexes.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let read = |index| (index, log.batch(index).map_err(|error| text(&error)));
-        indexes.into_iter().map(read).collect()
+        let batches = indexes.into_iter().map(read).collect();
+        read_ahead(&log, &next);
+        batches
     });
     // If the reading task panicked, all batches count as unreadable.
     reading.await.unwrap_or_else(|error| all.into_iter().map(|index| (index, Err(text(&error)))).collect())
+}
+
+/// An error is reported when its batch is needed.
+fn read_ahead(log: &Log, indexes: &[LogIndex]) {
+    let mut bytes = 0;
+    for index in indexes {
+        let Ok(batch) = log.batch(*index) else { return };
+        bytes += batch.bytes().len();
+        // The next batch is probably as large as this one.
+        if bytes + batch.bytes().len() > READ_AHEAD_BYTES {
+            return;
+        }
+    }
 }

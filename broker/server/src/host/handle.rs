@@ -170,7 +170,7 @@ impl GroupHandle {
 
     /// Like [`Self::load_many`], with the time at which each message was stored.
     pub async fn load_stored(&self, records: &[RecordId]) -> Vec<Result<StoredMessage, LoadError>> {
-        let batches = Batches::read(&self.shared.batches, records).await;
+        let batches = Batches::read(&self.shared.batches, records, &[]).await;
         self.report_unreadable(&batches);
         records.iter().map(|record| read_message(batches.of(*record)?, *record)).collect()
     }
@@ -199,7 +199,7 @@ impl GroupHandle {
         {
             // Records of the same batch are read together.
             let run = records[loaded.len()..].iter().take_while(|record| record.index == next.index).count();
-            let batches = Batches::read(&self.shared.batches, &[*next]).await;
+            let batches = Batches::read(&self.shared.batches, &[*next], &records[loaded.len()..]).await;
             self.report_unreadable(&batches);
             for record in &records[loaded.len()..][..run] {
                 let mut stored =
