@@ -5,6 +5,7 @@
 //! messages of the log. The last space is reserved for commands that delete something, and for old messages that the
 //! leader copies forward. Refused commands are not stored, and are accepted again as soon as there is space.
 
+use mainstay_consensus::Mode;
 use mainstay_messaging::{Command, Receive};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::NodeId;
@@ -29,7 +30,9 @@ impl Replica {
     pub(super) fn update_peer_space(&mut self, from: NodeId, space: Space) {
         if self.peer_spaces.get(&from).copied().unwrap_or_default() != space {
             self.peer_spaces.insert(from, space);
-            self.peer_spaces.retain(|node, _| self.view.membership.contains(*node));
+            // Learners are no members yet, but retention needs to know their space, too.
+            let is_peer = |node: NodeId| self.view.membership.contains(node) || self.peers.is_connected(node);
+            self.peer_spaces.retain(|node, _| is_peer(*node));
             self.update_group_space();
         }
     }
@@ -66,6 +69,15 @@ impl Replica {
             }
         }
         self.publish();
+    }
+
+    /// A member whose full disk forbids a change to `mode`. Once commits need that member, retention could not free
+    /// any space.
+    pub(super) fn full_member_blocking(&self, mode: Mode) -> Option<NodeId> {
+        let membership = &self.view.membership;
+        let leaves_async = membership.mode() == Mode::Async && mode != Mode::Async;
+        let is_full = |node: &NodeId| self.peer_spaces.get(node).is_some_and(|space| *space >= Space::Scarce);
+        membership.members().iter().copied().find(is_full).filter(|_| leaves_async)
     }
 
     /// Whether this replica's disk is short of space.

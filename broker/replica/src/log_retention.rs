@@ -183,7 +183,14 @@ impl Replica {
         let in_snapshot = self.snapshots.newest_index().is_some_and(|newest| newest >= last_copy);
         let lacks =
             |member: &MemberView| member.matched < last_copy && (self.has_space(member.id) || !in_snapshot);
-        self.view.membership.one_copy_commits() && self.view.members.iter().any(lacks)
+        // A lost member never gets the copies, and its replacement may have no space for the log that waits for it.
+        let is_replaced = |member: &&MemberView| {
+            let is_leaving =
+                self.view.change.as_ref().is_some_and(|change| !change.members.contains(&member.id));
+            is_leaving && !self.peers.is_connected(member.id)
+        };
+        let mut staying = self.view.members.iter().filter(|member| !is_replaced(member));
+        self.view.membership.one_copy_commits() && staying.any(lacks)
     }
 
     fn has_space(&self, follower: NodeId) -> bool {

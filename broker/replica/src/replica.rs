@@ -180,6 +180,11 @@ impl Replica {
         if let Some(reason) = &self.fenced {
             return Err(OrderError::Fenced(reason.to_string()));
         }
+        if let Event::ChangeMembership { mode, .. } = &event
+            && let Some(node) = self.full_member_blocking(*mode).filter(|_| self.view.serving)
+        {
+            return Err(OrderError::DiskFull(node));
+        }
         let answer = self.step_core(event, now);
         self.execute(now);
         Ok(answer?)

@@ -49,7 +49,8 @@ struct Inner {
 /// Adapts the options to the disk, and creates the preallocator.
 fn prepare(fs: &Arc<dyn FileSystem>, options: &mut LogOptions) -> (Preallocator, Arc<SpaceStatus>) {
     options.fit(&**fs);
-    (Preallocator::new(Arc::clone(fs), options), Arc::default())
+    let status = Arc::default();
+    (Preallocator::new(Arc::clone(fs), options, Arc::clone(&status)), status)
 }
 
 impl Log {
@@ -141,10 +142,12 @@ impl Log {
     /// written. The event [`LogEvent::Reset`] reports completion, and a `Durable` event for the new content follows.
     /// Before the reset, batches after `quarantine_after` are copied into a quarantine file.
     pub fn reset(&self, base: LogBase, quarantine_after: Option<LogIndex>) {
+        self.keep_free(0);
         self.inner.view.reset(base, quarantine_after);
     }
 
-    /// Lets the log report a shortage of disk space earlier, so that `bytes` stay free for other files.
+    /// Keeps `bytes` of the disk free for other files until the next reset. The log counts them as used, and makes no
+    /// segment of them.
     pub fn keep_free(&self, bytes: u64) {
         self.inner.disk_space.kept_free.store(bytes, Ordering::Relaxed);
     }

@@ -238,6 +238,7 @@ fn report(answer: StatusResponse) -> Option<Report> {
         // Brokers that do not report their disk are older than this call, too.
         addresses_revision: reports_disk.then_some(answer.addresses_revision),
         knows_external: answer.knows_external,
+        catching_up: answer.catching_up,
         certificate_revision: answer.certificate_revision,
         write_quorum: answer.write_quorum as usize,
         node: NodeId::new(answer.node_id)?,

@@ -55,6 +55,7 @@ pub(crate) fn report(node: u64, role: Role) -> Report {
         changing: false,
         certificate_revision: None,
         knows_external: true,
+        catching_up: false,
         addresses_revision: None,
         quarantined: Vec::new(),
         problem: String::new(),

@@ -259,3 +259,16 @@ fn without_a_leader_on_record_a_promotion_waits_for_every_member() {
     let decision = decide(&observed, &memory, at(60_000));
     assert_eq!(orders(&decision), [(8, "orders-0-0".to_owned(), OrderKind::Promote)]);
 }
+
+#[test]
+fn a_replica_that_is_catching_up_is_not_promoted_while_a_member_is_missing() {
+    for (catching_up, expected) in [(false, "orders-0-1"), (true, "orders-0-2")] {
+        let (mut observed, memory) = converged(Mode::Async, 3);
+        stop(&mut observed, 0);
+        let longest = observed.members[1].report.as_mut().expect("answers");
+        (longest.last_index, longest.catching_up) = (longest.last_index + 10, catching_up);
+        let memory = decide(&observed, &memory, at(2000)).memory;
+        let decision = decide(&observed, &memory, at(20_000));
+        assert_eq!(orders(&decision), [(2, expected.to_owned(), OrderKind::Promote)]);
+    }
+}

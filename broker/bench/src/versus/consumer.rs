@@ -1,6 +1,7 @@
 //! A simple consumer that both brokers accept. RocketMQ needs its settings and the queues of its route.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::stream::{self, StreamExt};
@@ -9,6 +10,7 @@ use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::settings::PubSub;
 use mainstay_proto::rocketmq::telemetry_command::Command;
 use mainstay_proto::rocketmq::*;
+use tokio::task::JoinSet;
 use tonic::Streaming;
 use tonic::transport::Endpoint;
 
@@ -18,12 +20,14 @@ use crate::consume::Filter;
 use crate::load::{Operation, TOPIC};
 
 pub(super) const GROUP: &str = "bench";
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
 
 /// A consumer that the broker knows until this is dropped.
 pub(super) struct Consumer {
     consuming: Consuming,
     _telemetry: Streaming<TelemetryCommand>,
+    _heartbeats: JoinSet<()>,
 }
 
 /// Receives messages of a random queue, and acknowledges them.
@@ -43,11 +47,22 @@ impl Consumer {
         ensure_ok(telemetry.message().await?.context("no settings")?.status.as_ref())?;
         // RocketMQ starts a group at the end of the queues when it first receives.
         connection.call::<ReceiveMessageResponse>("ReceiveMessage", &consuming.request()).await?;
-        Ok(Self { consuming, _telemetry: telemetry })
+        let mut heartbeats = JoinSet::new();
+        heartbeats.spawn(send_heartbeats(connection));
+        Ok(Self { consuming, _telemetry: telemetry, _heartbeats: heartbeats })
     }
 
     pub(super) fn operation(&self) -> Consuming {
         self.consuming.clone()
+    }
+}
+
+/// RocketMQ forgets the settings of a client after two minutes without a heartbeat.
+async fn send_heartbeats(connection: Connection) {
+    let request =
+        HeartbeatRequest { group: Some(resource(GROUP)), client_type: ClientType::SimpleConsumer.into() };
+    while connection.call::<HeartbeatResponse>("Heartbeat", &request).await.is_ok() {
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 

@@ -139,7 +139,7 @@ impl Membership {
     }
 
     /// Whether a change from Async to another mode is under way.
-    pub(crate) fn leaves_async(&self) -> bool {
+    pub fn leaves_async(&self) -> bool {
         !self.voters.is_async() && self.old.as_ref().is_some_and(Voters::is_async)
     }
 

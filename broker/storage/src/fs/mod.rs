@@ -7,6 +7,7 @@
 mod durable;
 mod mem;
 mod real;
+mod reserve;
 
 use std::ffi::OsString;
 use std::fmt::Debug;
@@ -20,6 +21,7 @@ pub(crate) use durable::{
 };
 pub use mem::{MemFileSystem, Operation, Unsynced};
 pub use real::RealFileSystem;
+pub(crate) use reserve::ensure_room;
 
 /// Operations on folders and names. Paths are used as given.
 pub trait FileSystem: Debug + Send + Sync + 'static {

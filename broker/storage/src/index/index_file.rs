@@ -18,7 +18,7 @@ use super::Entry;
 use super::pool::{FileKey, FilePool};
 use crate::error::{IoContext, IoFailure};
 use crate::fields::{append_checksum, checksum, strip_checksum, u32_at};
-use crate::fs::{OpenFile, remove_if_there, temporary};
+use crate::fs::{OpenFile, ensure_room, remove_if_there, temporary};
 use crate::recovery::{put_batches, put_entry, put_epochs, take_batches, take_entry, take_epochs};
 use crate::segment::{FORMAT_VERSION, SegmentHeader, index_path};
 use crate::tail::EpochStart;
@@ -72,6 +72,7 @@ pub(crate) fn write(
     for (number, block) in entries.chunks(BLOCK_ENTRIES).enumerate() {
         put_block(&mut bytes, block, salt.wrapping_add(number as u64));
     }
+    ensure_room(fs, segment.parent().unwrap_or(segment), bytes.len() as u64)?;
     let file = OpenFile::create(fs, unfinished)?;
     file.write(&[IoSlice::new(&bytes)], 0)?;
     file.sync()?;

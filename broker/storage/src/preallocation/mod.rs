@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::error::{IoContext, IoFailure};
-use crate::fs::{FileSystem, OpenFile, remove_if_there};
+use crate::fs::{FileSystem, OpenFile, ensure_room, remove_if_there};
 use crate::index::SealJob;
 use crate::options::{Flush, LogOptions};
 use crate::segment::{HEADER_BLOCK, index_path};
@@ -58,14 +58,15 @@ pub(crate) struct Preallocator {
     made: Arc<AtomicU64>,
     /// A retired segment that waits to be overwritten with zeros.
     recycled: Arc<Mutex<Option<OpenFile>>>,
+    status: Arc<SpaceStatus>,
 }
 
 impl Preallocator {
-    pub(crate) fn new(fs: Arc<dyn FileSystem>, options: &LogOptions) -> Self {
+    pub(crate) fn new(fs: Arc<dyn FileSystem>, options: &LogOptions, status: Arc<SpaceStatus>) -> Self {
         let writes_zeros = options.flush == Flush::Sync;
         let full_size = HEADER_BLOCK + options.segment_bytes;
         let folder = options.directory.join("log");
-        Self { fs, folder, writes_zeros, full_size, made: Arc::default(), recycled: Arc::default() }
+        Self { fs, folder, writes_zeros, full_size, made: Arc::default(), recycled: Arc::default(), status }
     }
 
     /// Makes a file that is ready for use. Asks `keep_going` after each piece of zeros.
@@ -75,22 +76,20 @@ impl Preallocator {
         {
             return self.complete(file, |file| write_zeros(file, capacity, keep_going));
         }
-        self.create(|file| {
-            file.allocate(capacity)?;
-            if self.writes_zeros { write_zeros(file, capacity, keep_going) } else { Ok(()) }
-        })
+        let file = self.reserve(capacity)?;
+        if self.writes_zeros {
+            self.complete(file, |file| write_zeros(file, capacity, keep_going))
+        } else {
+            Ok(file)
+        }
     }
 
-    /// Makes a file at once by only reserving its space.
+    /// Makes a file at once by only reserving its space. It leaves room for the next snapshot, without which no segment
+    /// could be deleted.
     fn reserve(&self, capacity: u64) -> Result<OpenFile, IoFailure> {
-        self.create(|file| file.allocate(capacity))
-    }
-
-    fn create(
-        &self,
-        complete: impl FnOnce(&OpenFile) -> Result<(), IoFailure>,
-    ) -> Result<OpenFile, IoFailure> {
-        self.complete(OpenFile::create(&*self.fs, self.new_name())?, complete)
+        let kept_free = self.status.kept_free.load(Ordering::Relaxed);
+        ensure_room(&*self.fs, &self.folder, capacity.saturating_add(kept_free))?;
+        self.complete(OpenFile::create(&*self.fs, self.new_name())?, |file| file.allocate(capacity))
     }
 
     /// Completes a file, or removes it if that fails.

@@ -30,7 +30,7 @@ const REWRITE_CHUNK: u64 = 4 * 1024 * 1024;
 impl LogCore {
     /// Recovers the log. `flush` and `cache_bytes` of the options do not concern the core.
     pub fn open(fs: Arc<dyn FileSystem>, options: &LogOptions) -> Result<(Self, Recovered), OpenError> {
-        let preallocator = Preallocator::new(Arc::clone(&fs), options);
+        let preallocator = Preallocator::new(Arc::clone(&fs), options, Arc::default());
         Self::open_with(fs, options, Box::new(preallocator))
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::format::{MAX_CHUNK, TotalChecksum, encode_head};
 use super::{Snapshot, SnapshotError, SnapshotReader, SnapshotStore};
 use crate::error::IoFailure;
-use crate::fs::OpenFile;
+use crate::fs::{OpenFile, ensure_room};
 use crate::recovery::LogBase;
 
 const PIECE: u64 = 8 * 1024 * 1024;
@@ -32,8 +32,10 @@ impl PartialFile {
     fn append(&mut self, parts: &[&[u8]]) -> Result<(), IoFailure> {
         let Some(file) = &self.file else { return Ok(()) };
         let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        ensure_room(&*self.store.fs, &self.store.folder, bytes)?;
         file.write(&slices, self.length)?;
-        self.length += parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        self.length += bytes;
         if self.length - self.synced >= PIECE {
             file.sync()?;
             self.synced = self.length;

@@ -9,7 +9,6 @@
 //!
 //! Nothing is appended before that, so no byte of the old tail can ever be taken for a part of the log again.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use mainstay_planted::{Fault, planted};
@@ -18,7 +17,7 @@ use mainstay_record::{LogIndex, LogPosition, TailFate, Timestamp};
 use super::QuarantineFile;
 use crate::core::{ActiveSegment, LogCore};
 use crate::error::{IoFailure, LogError, ReadError};
-use crate::fs::{FileSystem, OpenFile, remove_if_there, sync_parent};
+use crate::fs::{FileSystem, OpenFile, ensure_room, remove_if_there, sync_parent};
 use crate::index::{Entry, IndexedSegment};
 use crate::recovery::{Checkpoint, PendingTruncation};
 use crate::segment::{HEADER_BLOCK, SegmentHeader, index_path};
@@ -77,13 +76,9 @@ impl LogCore {
 
     /// Copies all batches after `keep`, which ends at `end`, into quarantine files, durably.
     fn quarantine_tail(&mut self, keep: LogIndex, end: LogPosition) -> Result<(), LogError> {
-        let needed = self.tail.end().0 - end.0;
-        let free = self.fs.free_space(&self.quarantine_folder).ok().flatten();
-        if free.is_some_and(|free| free < needed) {
-            // An attempt would take the remaining space from all other files in the meantime.
-            let (path, source) = (self.quarantine_folder.clone(), ErrorKind::StorageFull.into());
-            return Err(LogError::NoSpace(IoFailure { operation: "copy the tail to", path, source }));
-        }
+        // A hopeless attempt would take the remaining space from all other files in the meantime.
+        ensure_room(&*self.fs, &self.quarantine_folder, self.tail.end().0 - end.0)
+            .map_err(LogError::NoSpace)?;
         let (fs, last) = (&*self.fs, self.tail.last().index);
         for file in QuarantineFile::write(fs, &self.quarantine_folder, self.group, &self.reader, keep, last)?
         {

@@ -223,3 +223,17 @@ fn the_real_file_system_knows_its_free_space() {
     assert!(RealFileSystem.free_space(folder.path()).unwrap().unwrap() > 0);
     assert!(RealFileSystem.free_space(Path::new("/no/such/folder")).is_err());
 }
+
+#[test]
+fn a_growing_log_leaves_room_for_the_next_snapshot_and_for_state_files() {
+    for kept_free in [0, SEGMENT / 2] {
+        let fs = MemFileSystem::new(10);
+        let capacity = 5 * SEGMENT + 12_000;
+        fs.set_capacity(Some(capacity + kept_free));
+        let (log, _, events) = open(&fs, options("/data")).unwrap();
+        log.keep_free(kept_free);
+        log.append(LogModel::new().write_many(epoch(1), 24, 20_000));
+        events.wait_space(Space::Exhausted);
+        assert!(fs.used() + 16 * 1024 <= capacity, "{} of {capacity} bytes are used", fs.used());
+    }
+}

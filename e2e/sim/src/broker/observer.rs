@@ -1,6 +1,6 @@
 //! Tells the oracle what a replica has done since the last step.
 
-use mainstay_consensus::{ElectionRole, Membership, View};
+use mainstay_consensus::{ElectionRole, Membership, Mode, View};
 use mainstay_record::{EntryId, Epoch, LogIndex, NodeId};
 use mainstay_replica::{ReadHandle, Replica};
 use mainstay_storage::{Extent, Log};
@@ -150,6 +150,8 @@ impl Observer {
             let before = self.membership.replaces().filter(|_| is_complete);
             let has_new_mode = before.is_some_and(|before| kind(&before) != kind(&view.membership));
             context.oracle.statistics.mode_changes += u64::from(has_new_mode);
+            // Followers that have not heard that the change was taken back may elect a leader without the next entries.
+            context.oracle.forced |= self.membership.leaves_async() && view.membership.mode() == Mode::Async;
             self.changed_at = view.last.index;
         }
         self.membership = view.membership.clone();

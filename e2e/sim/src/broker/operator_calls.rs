@@ -213,6 +213,7 @@ fn report(status: &Status, group: &GroupView, tails: &[QuarantineFile]) -> opera
         }),
         certificate_revision: None,
         knows_external: true,
+        catching_up: view.is_some_and(|view| !view.integrity.caught_up),
         addresses_revision: None,
         write_quorum: view.map_or(0, |view| view.membership.write_quorum()),
         voters: members(MemberKind::Voter),

@@ -59,7 +59,7 @@ pub(crate) struct Oracle {
     /// The entries of all truncated prefixes.
     deleted_prefixes: BTreeSet<EntryId>,
     pub(crate) async_mode: bool,
-    /// A promotion was forced, so tails may be truncated.
+    /// A promotion was forced, or a group has returned to mode Async in mid-change, so tails may be truncated.
     pub(crate) forced: bool,
     /// A fault has happened that may lose committed entries. Then only the histories of the clients are checked.
     pub(crate) may_lose_committed: bool,

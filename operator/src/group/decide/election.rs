@@ -179,13 +179,18 @@ fn choose<'a>(
         (Leadership::WithoutQuorum(leader), Mode::Sync { .. }) if voters.len() > needed => Some(leader.node),
         _ => None,
     };
+    let all_answer = voters.len() >= memory.voters.replication.replicas;
     voters
         .into_iter()
         .filter(|(_, report)| Some(report.node) != failed_leader)
         .max_by_key(|(member, report)| {
             let failed = memory.failed_candidate.as_deref() == Some(&member.name);
             // Any replica that wins a campaign has every committed entry, so after two failures try another one.
-            let give_up = failed && memory.failures >= 2 && kind == OrderKind::Campaign;
+            let give_up = match kind {
+                OrderKind::Campaign => failed && memory.failures >= 2,
+                // A replica that is catching up needs the votes of all members, and one of them may be lost for good.
+                OrderKind::Promote => report.catching_up && !all_answer,
+            };
             let leaving = !observed.is_wanted(member) || member.pod.as_ref().is_none_or(|pod| pod.deleting);
             (
                 !give_up,

@@ -106,6 +106,8 @@ pub struct Report {
     pub certificate_revision: Option<String>,
     /// It is new enough to have a port for external clients.
     pub knows_external: bool,
+    /// Its log may lack entries that it has acknowledged, so it leads only with the votes of all members.
+    pub catching_up: bool,
     pub quarantined: Vec<Tail>,
     /// Why it is fenced or not a voter. Empty if there is no problem.
     pub problem: String,
