@@ -15,7 +15,7 @@ const COPY_JARS: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// The command of `mainstay-bench`
-    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat"])]
+    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat", "compare"])]
     what: String,
     /// Compare with another broker instead. Needs a JDK with Maven, `ip`, and 20 GB of disk space
     #[arg(long, value_parser = ["rocketmq"], conflicts_with = "what")]

@@ -11,6 +11,9 @@ use crate::stats::Stats;
 
 /// Linux counts processor time in hundredths of a second on all architectures.
 const TICK: Duration = Duration::from_millis(10);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
+/// A machine that is still busy after so many intervals has other work.
+const SETTLE_CHECKS: usize = 25;
 
 /// An address for clients, and the processes behind it.
 #[derive(Debug, Clone)]
@@ -25,6 +28,8 @@ pub(crate) struct Sample {
     pub(crate) stats: Stats,
     /// Processor time for each message in microseconds, which is also seconds for each million.
     pub(crate) processor: f64,
+    /// The same for the load generator.
+    pub(crate) load_processor: f64,
     /// Bytes that were read from files for each message, whether cached or not.
     pub(crate) read_bytes: f64,
     pub(crate) refusals: usize,
@@ -40,15 +45,14 @@ impl Server {
         workload: &Workload,
         operation: impl Operation,
     ) -> anyhow::Result<Sample> {
-        // The disk must not be busy with the data of the last measurement.
-        tokio::task::spawn_blocking(rustix::fs::sync).await?;
+        settle().await?;
         let watch = async {
             tokio::time::sleep(workload.warm_up()).await;
             let before = self.usage()?;
             tokio::time::sleep(workload.duration).await;
-            self.usage().map(|after| (after.0 - before.0, after.1 - before.1))
+            self.usage().map(|after| (after.0 - before.0, after.1 - before.1, after.2 - before.2))
         };
-        let (outcome, (time, bytes)) =
+        let (outcome, (time, load_time, bytes)) =
             tokio::try_join!(load::repeat(&self.address, workload, operation), watch)?;
         let messages = outcome.stats.per_second * workload.duration.as_secs_f64();
         anyhow::ensure!(
@@ -60,20 +64,17 @@ impl Server {
         Ok(Sample {
             stats: outcome.stats,
             processor: time.as_secs_f64() * 1e6 / messages,
+            load_processor: load_time.as_secs_f64() * 1e6 / messages,
             read_bytes: bytes as f64 / messages,
             refusals: outcome.refusals.len(),
         })
     }
 
-    /// Processor time and bytes read so far.
-    fn usage(&self) -> anyhow::Result<(Duration, u64)> {
+    /// Processor time of the server and of the load, and the bytes that the server has read so far.
+    fn usage(&self) -> anyhow::Result<(Duration, Duration, u64)> {
         let (mut time, mut bytes) = (Duration::ZERO, 0);
         for process in &self.processes {
-            let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-            // The times in user and in kernel mode are the 12th and 13th field after the name.
-            for ticks in stat.rsplit_once(')').context("no name")?.1.split_whitespace().skip(11).take(2) {
-                time += TICK * ticks.parse()?;
-            }
+            time += processor_time(*process)?;
             let io = std::fs::read_to_string(format!("/proc/{process}/io"))?;
             bytes += io
                 .lines()
@@ -81,8 +82,37 @@ impl Server {
                 .context("no rchar")?
                 .parse::<u64>()?;
         }
-        Ok((time, bytes))
+        Ok((time, processor_time(std::process::id())?, bytes))
     }
+}
+
+fn processor_time(process: u32) -> anyhow::Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
+    // The times in user and in kernel mode are the 12th and 13th field after the name.
+    let ticks = stat.rsplit_once(')').context("no name")?.1.split_whitespace().skip(11).take(2);
+    ticks.map(parse_ticks).sum()
+}
+
+fn parse_ticks(text: &str) -> anyhow::Result<Duration> {
+    Ok(TICK.mul_f64(text.parse()?))
+}
+
+/// Waits until the disk and the processors have finished the work that the last measurement has left.
+async fn settle() -> anyhow::Result<()> {
+    tokio::task::spawn_blocking(rustix::fs::sync).await?;
+    let busy = || -> anyhow::Result<Duration> {
+        let stat = std::fs::read_to_string("/proc/stat")?;
+        // The first three times are those of user mode, of nice processes and of the kernel.
+        stat.split_whitespace().skip(1).take(3).map(parse_ticks).sum()
+    };
+    for _ in 0..SETTLE_CHECKS {
+        let before = busy()?;
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        if busy()? - before <= SETTLE_INTERVAL / 5 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 impl Sample {

@@ -7,6 +7,7 @@
 mod ceiling;
 mod classic;
 mod client;
+mod compare;
 mod config;
 mod connection;
 mod consume;
@@ -22,6 +23,7 @@ mod network;
 mod process;
 mod report;
 mod restart;
+mod simple_consumer;
 mod stats;
 mod versus;
 
@@ -68,6 +70,8 @@ enum Command {
     Restart(Restart),
     /// Measure sends beside many topics, connections, timers and stored messages.
     Flat(Flat),
+    /// Measure this build of the broker beside another one.
+    Compare(Compare),
     /// Measure Mainstay beside Apache RocketMQ. Its gRPC port listens on all interfaces.
     Versus(versus::Versus),
     /// A gRPC server without a broker. The other commands start it as a process of its own.
@@ -149,6 +153,18 @@ struct Flat {
     rounds: usize,
 }
 
+#[derive(Debug, Args)]
+struct Compare {
+    /// The other broker program.
+    #[arg(long)]
+    with: PathBuf,
+    /// Duration of one measurement in seconds.
+    #[arg(long, default_value_t = 1)]
+    seconds: u64,
+    #[arg(long, default_value_t = 7)]
+    rounds: usize,
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Cli { broker, directory, command } = Cli::parse();
@@ -168,6 +184,9 @@ async fn main() -> anyhow::Result<()> {
         }
         Command::Flat(Flat { millions, seconds, rounds }) => {
             flat::measure(broker, directory, &Workload::usual(seconds), rounds, millions).await
+        }
+        Command::Compare(Compare { with, seconds, rounds }) => {
+            compare::measure([broker, &with], directory, &Workload::usual(seconds), rounds).await
         }
         Command::Versus(options) => versus::measure(broker, directory, &options).await,
     }

@@ -11,7 +11,7 @@ use mainstay_proto::control::{admin_client::AdminClient, *};
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use super::{
-    declaration::{CONSUMER_GROUP, Declaration, TOPIC, Target, USER},
+    declaration::{Declaration, Kind, Target},
     unavailable,
 };
 use crate::{
@@ -121,20 +121,20 @@ impl Admin {
     }
 
     /// Succeeds if the brokers do not have it, or could not have it under this name.
-    pub(super) async fn delete(&self, kind: &str, name: &str) -> Result<(), Refusal> {
+    pub(super) async fn delete(&self, kind: Kind, name: &str) -> Result<(), Refusal> {
         let (mut client, name) = (self.client(), name.to_owned());
         let deleted = match kind {
-            TOPIC => client.delete_topic(self.request(DeleteTopicRequest { name })).await.map(drop),
-            CONSUMER_GROUP => {
+            Kind::Topic => client.delete_topic(self.request(DeleteTopicRequest { name })).await.map(drop),
+            Kind::ConsumerGroup => {
                 let delete = DeleteConsumerGroupRequest { name, with_dead_letters: false };
                 client.delete_consumer_group(self.request(delete)).await.map(drop)
             }
-            _ => client.delete_user(self.request(DeleteUserRequest { name })).await.map(drop),
+            Kind::User => client.delete_user(self.request(DeleteUserRequest { name })).await.map(drop),
         };
         match deleted {
             Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(()),
             // This is the administrator, whom no object can have changed.
-            Err(status) if status.code() == Code::FailedPrecondition && kind == USER => Ok(()),
+            Err(status) if status.code() == Code::FailedPrecondition && kind == Kind::User => Ok(()),
             deleted => deleted.map_err(|status| refusal(&status)),
         }
     }

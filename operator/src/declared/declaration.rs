@@ -15,9 +15,12 @@ use serde::de::DeserializeOwned;
 use super::password::Password;
 use crate::cluster::status::Refusal;
 
-pub(super) const TOPIC: &str = "Topic";
-pub(super) const CONSUMER_GROUP: &str = "ConsumerGroup";
-pub(super) const USER: &str = "User";
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Topic,
+    ConsumerGroup,
+    User,
+}
 
 /// The fields that all three kinds have.
 #[derive(Debug, PartialEq, Eq)]
@@ -65,15 +68,15 @@ impl Declaration {
     /// When a field or the Secret is not valid.
     pub(super) async fn read(
         client: &Client,
-        resource: &ApiResource,
+        (kind, resource): (Kind, &ApiResource),
         object: &DynamicObject,
         target: &Target,
     ) -> Result<Self, Refusal> {
         let name = target.name.clone();
-        match resource.kind.as_str() {
-            TOPIC => Ok(Self::Topic(topic(name, &spec(object)?))),
-            CONSUMER_GROUP => consumer_group(name, &spec(object)?).map(Self::ConsumerGroup),
-            _ => {
+        match kind {
+            Kind::Topic => Ok(Self::Topic(topic(name, &spec(object)?))),
+            Kind::ConsumerGroup => consumer_group(name, &spec(object)?).map(Self::ConsumerGroup),
+            Kind::User => {
                 let UserSpec { secret_name, admin, grants, .. } = spec(object)?;
                 let password = match secret_name {
                     Some(secret) => Password::read(client, target, secret).await?,

@@ -32,7 +32,7 @@ use serde_json::json;
 use tracing::{info, warn};
 
 pub use self::admin::ClusterDirectory;
-use self::declaration::{Declaration, Target, USER};
+use self::declaration::{Declaration, Kind, Target};
 use crate::{
     cluster::status::Refusal,
     context::Context,
@@ -49,40 +49,45 @@ const FINALIZER: &str = "mainstay.dev/delete-in-brokers";
 
 /// Reconciles the objects in `namespace`, or in all namespaces if it is `None`. Never ends.
 pub async fn run(context: Context, namespace: Option<String>, clusters: ClusterDirectory) {
-    let controllers =
-        [Topic::api_resource(), ConsumerGroup::api_resource(), User::api_resource()].map(|resource| {
-            let api = match &namespace {
-                Some(namespace) => Api::namespaced_with(context.client.clone(), namespace, &resource),
-                None => Api::all_with(context.client.clone(), &resource),
-            };
-            let controller = Controller::new_with(api, watcher::Config::default(), resource.clone())
-                .with_config(Config::default().concurrency(CONCURRENCY));
-            let (kind, objects) = (resource.kind.clone(), controller.store());
-            let reconciler =
-                Reconciler { context: context.clone(), clusters: clusters.clone(), resource, objects };
-            let reconcile = |object: Arc<DynamicObject>, reconciler: Arc<Reconciler>| async move {
-                reconciler.reconcile(&object).await
-            };
-            let results =
-                controller.run(reconcile, |_, _, _| Action::requeue(RETRY_INTERVAL), Arc::new(reconciler));
-            results.for_each(move |result| {
-                use kube::runtime::controller::Error::{QueueError, ReconcilerFailed};
-                match result {
-                    Err(ReconcilerFailed(error, object)) => {
-                        warn!(%object, %error, "cannot reconcile the object")
-                    }
-                    Err(QueueError(error)) => warn!(kind, %error, "cannot watch the objects"),
-                    _ => {}
+    let kinds = [
+        (Kind::Topic, Topic::api_resource()),
+        (Kind::ConsumerGroup, ConsumerGroup::api_resource()),
+        (Kind::User, User::api_resource()),
+    ];
+    let controllers = kinds.map(|(kind, resource)| {
+        let api = match &namespace {
+            Some(namespace) => Api::namespaced_with(context.client.clone(), namespace, &resource),
+            None => Api::all_with(context.client.clone(), &resource),
+        };
+        let controller = Controller::new_with(api, watcher::Config::default(), resource.clone())
+            .with_config(Config::default().concurrency(CONCURRENCY));
+        let objects = controller.store();
+        let reconciler =
+            Reconciler { context: context.clone(), clusters: clusters.clone(), kind, resource, objects };
+        let reconcile = |object: Arc<DynamicObject>, reconciler: Arc<Reconciler>| async move {
+            reconciler.reconcile(&object).await
+        };
+        let results =
+            controller.run(reconcile, |_, _, _| Action::requeue(RETRY_INTERVAL), Arc::new(reconciler));
+        results.for_each(move |result| {
+            use kube::runtime::controller::Error::{QueueError, ReconcilerFailed};
+            match result {
+                Err(ReconcilerFailed(error, object)) => {
+                    warn!(%object, %error, "cannot reconcile the object")
                 }
-                std::future::ready(())
-            })
-        });
+                Err(QueueError(error)) => warn!(?kind, %error, "cannot watch the objects"),
+                _ => {}
+            }
+            std::future::ready(())
+        })
+    });
     futures::future::join_all(controllers).await;
 }
 
 struct Reconciler {
     context: Context,
     clusters: ClusterDirectory,
+    kind: Kind,
     resource: ApiResource,
     /// All objects of this kind.
     objects: Store<DynamicObject>,
@@ -145,7 +150,8 @@ impl Reconciler {
                 format!("{} {} declares '{}' already", self.resource.kind, owner.name_any(), target.name);
             return Err(Refusal { reason: reason::NAME_TAKEN, message });
         }
-        let declaration = Declaration::read(&self.context.client, &self.resource, object, target).await?;
+        let declaration =
+            Declaration::read(&self.context.client, (self.kind, &self.resource), object, target).await?;
         status.secret_name = declaration.password().map(|password| password.secret.clone());
         let admin = self.clusters.admin(target)?;
         let secret_version = declaration.password().map_or("", |password| &password.version);
@@ -196,7 +202,7 @@ impl Reconciler {
             );
             return Ok(());
         }
-        self.clusters.admin(target)?.delete(&self.resource.kind, &target.name).await?;
+        self.clusters.admin(target)?.delete(self.kind, &target.name).await?;
         info!(
             kind = self.resource.kind,
             name = target.name,
@@ -209,7 +215,7 @@ impl Reconciler {
     /// In doubt, a user loses its access, while messages are kept. So a user has its finalizer from the start, and
     /// the others only once they were in force.
     fn is_for_users(&self) -> bool {
-        self.resource.kind == USER
+        self.kind == Kind::User
     }
 
     /// The other objects that declare the same name, unless they are being deleted.

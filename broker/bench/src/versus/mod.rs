@@ -3,7 +3,6 @@
 //! Both run all the time, and take turns in every round. RocketMQ is warmed up first, because its Java code needs a
 //! minute of load to reach its speed.
 
-mod consumer;
 mod rocketmq;
 
 use std::path::{Path, PathBuf};
@@ -11,7 +10,6 @@ use std::time::Duration;
 
 use clap::Args;
 
-use self::consumer::Consumer;
 use self::rocketmq::RocketMq;
 use crate::ceiling::Stack;
 use crate::config::Flush;
@@ -20,6 +18,7 @@ use crate::disk;
 use crate::group::{BrokerGroup, REPLICAS};
 use crate::load::{self, Sending, Workload};
 use crate::process::{BrokerProcess, start_ceiling};
+use crate::simple_consumer::Consumer;
 
 #[derive(Debug, Args)]
 pub(crate) struct Versus {
@@ -166,6 +165,8 @@ impl Run<'_> {
         add("processor seconds for a million sends", both.map(|sample| sample.processor));
         add("sends a second", both.map(|sample| sample.stats.per_second));
         add("p99 of sends in ms", both.map(|sample| sample.p99_ms()));
+        let title = "processor seconds for a million sends : the load generator";
+        self.with_ceilings.add(title, Goal::None, [ours.processor, ours.load_processor]);
         Ok(())
     }
 
@@ -184,6 +185,10 @@ impl Run<'_> {
         );
         let both = self.send_to_both(servers, &Workload { batch: 16, ..self.usual.clone() }).await?;
         self.with_peer.add("messages a second, 16 in each send", Goal::AtLeast(3.0), rates(both));
+        self.add_costs("sent 16 at a time", both);
+        let writing = tokio::task::block_in_place(|| disk::append_cost(self.directory))?;
+        let title = "processor seconds for a million, sent 16 at a time : writing their bodies to a file";
+        self.with_ceilings.add(title, Goal::None, [both[0].processor, writing]);
         let ours = servers[0].measure(&self.usual, consumers[0].operation()).await?;
         let both = self.counted([ours, servers[1].measure(&self.usual, consumers[1].operation()).await?]);
         self.with_peer.add(
@@ -191,9 +196,18 @@ impl Run<'_> {
             Goal::AtLeast(4.0),
             rates(both),
         );
+        self.add_costs("received and acknowledged", both);
         let title = "bytes read for each message of a backlog : its body";
         self.with_ceilings.add(title, Goal::None, [ours.read_bytes, self.usual.size as f64]);
         Ok(())
+    }
+
+    /// The load generator shares the processors, so its cost limits every rate.
+    fn add_costs(&mut self, what: &str, both: [Sample; 2]) {
+        let title = format!("processor seconds for a million, {what}");
+        self.with_peer.add(&title, Goal::None, both.map(|sample| sample.processor));
+        let pair = [both[0].processor, both[0].load_processor];
+        self.with_ceilings.add(&format!("{title} : the load generator"), Goal::None, pair);
     }
 
     async fn replicas(&mut self, group: &Server, single: Sample) -> anyhow::Result<()> {

@@ -11,11 +11,11 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use super::consumer::{GROUP, route};
 use crate::config::{Flush, Ports};
 use crate::connection::Connection;
 use crate::cost::Server;
 use crate::load::{QUEUES, TOPIC};
+use crate::simple_consumer::{GROUP, route};
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Its start script asks for 8 GiB. The rest of a small machine serves it better as page cache.

@@ -182,12 +182,20 @@ async fn wait_until_complete(
 }
 
 async fn abandon(admin: &mut Admin, group: u32, format: Format) -> anyhow::Result<()> {
-    let changing = GroupStatus::fetch(admin, group).await?.leader()?.changing;
+    let before = GroupStatus::fetch(admin, group).await?;
+    let (changing, version) = before.leader().map(|leader| (leader.changing, leader.membership_version))?;
     let request = AbandonMemberChangeRequest { group };
     let answer =
         admin.abandon_member_change(request).await.map_err(|status| rpc_error(&status))?.into_inner();
     if !answer.accepted {
         bail!("the leader of broker group {group} refused to abandon the change: {}", answer.reason);
+    }
+    // A leader whose log has the final membership has nothing left to abandon.
+    let after = GroupStatus::fetch(admin, group).await?;
+    if changing && after.leader().map(|leader| leader.changing || leader.membership_version != version)? {
+        bail!(
+            "broker group {group}: the change has gone too far to be abandoned; `mainstay member list` shows it"
+        );
     }
     let done = if changing { "the change is abandoned" } else { "no change was in progress" };
     let value = serde_json::json!({ "group": group, "abandoned": changing });

@@ -12,19 +12,19 @@ use mainstay_proto::rocketmq::telemetry_command::Command;
 use mainstay_proto::rocketmq::*;
 use tokio::task::JoinSet;
 use tonic::Streaming;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::client::{RECEIVE_BATCH, ensure_ok, resource, with_client_id};
 use crate::connection::Connection;
 use crate::consume::Filter;
 use crate::load::{Operation, TOPIC};
 
-pub(super) const GROUP: &str = "bench";
+pub(crate) const GROUP: &str = "bench";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
 
 /// A consumer that the broker knows until this is dropped.
-pub(super) struct Consumer {
+pub(crate) struct Consumer {
     consuming: Consuming,
     _telemetry: Streaming<TelemetryCommand>,
     _heartbeats: JoinSet<()>,
@@ -32,11 +32,11 @@ pub(super) struct Consumer {
 
 /// Receives messages of a random queue, and acknowledges them.
 #[derive(Debug, Clone)]
-pub(super) struct Consuming(Arc<[MessageQueue]>);
+pub(crate) struct Consuming(Arc<[MessageQueue]>);
 
 impl Consumer {
     /// The consumer gets all messages that are sent from now on.
-    pub(super) async fn join(address: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn join(address: &str) -> anyhow::Result<Self> {
         let connection = Connection::open(address).await?;
         let consuming = Consuming(route(&connection, address).await?.into());
         let command = TelemetryCommand { status: None, command: Some(Command::Settings(settings())) };
@@ -48,26 +48,26 @@ impl Consumer {
         // RocketMQ starts a group at the end of the queues when it first receives.
         connection.call::<ReceiveMessageResponse>("ReceiveMessage", &consuming.request()).await?;
         let mut heartbeats = JoinSet::new();
-        heartbeats.spawn(send_heartbeats(connection));
+        heartbeats.spawn(send_heartbeats(client));
         Ok(Self { consuming, _telemetry: telemetry, _heartbeats: heartbeats })
     }
 
-    pub(super) fn operation(&self) -> Consuming {
+    pub(crate) fn operation(&self) -> Consuming {
         self.consuming.clone()
     }
 }
 
 /// RocketMQ forgets the settings of a client after two minutes without a heartbeat.
-async fn send_heartbeats(connection: Connection) {
+async fn send_heartbeats(mut client: MessagingServiceClient<Channel>) {
     let request =
         HeartbeatRequest { group: Some(resource(GROUP)), client_type: ClientType::SimpleConsumer.into() };
-    while connection.call::<HeartbeatResponse>("Heartbeat", &request).await.is_ok() {
+    while client.heartbeat(with_client_id(request.clone())).await.is_ok() {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 
 /// The queues of the topic.
-pub(super) async fn route(connection: &Connection, address: &str) -> anyhow::Result<Vec<MessageQueue>> {
+pub(crate) async fn route(connection: &Connection, address: &str) -> anyhow::Result<Vec<MessageQueue>> {
     let (host, port) = address.split_once(':').context("no port")?;
     let addresses = vec![Address { host: host.to_owned(), port: port.parse()? }];
     let endpoints = Some(Endpoints { scheme: AddressScheme::IPv4.into(), addresses });
