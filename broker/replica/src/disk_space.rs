@@ -71,13 +71,12 @@ impl Replica {
         self.publish();
     }
 
-    /// A member whose full disk forbids a change to `mode`. Once commits need that member, retention could not free
-    /// any space.
-    pub(super) fn full_member_blocking(&self, mode: Mode) -> Option<NodeId> {
-        let membership = &self.view.membership;
-        let leaves_async = membership.mode() == Mode::Async && mode != Mode::Async;
+    /// One of `members` whose full disk forbids a change to `mode`. Once commits need that member, retention could not
+    /// free any space.
+    pub(super) fn full_member_blocking(&self, mode: Mode, members: &[NodeId]) -> Option<NodeId> {
+        let leaves_async = self.view.membership.mode() == Mode::Async && mode != Mode::Async;
         let is_full = |node: &NodeId| self.peer_spaces.get(node).is_some_and(|space| *space >= Space::Scarce);
-        membership.members().iter().copied().find(is_full).filter(|_| leaves_async)
+        members.iter().copied().find(is_full).filter(|_| leaves_async)
     }
 
     /// Whether this replica's disk is short of space.

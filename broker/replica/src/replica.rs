@@ -180,8 +180,8 @@ impl Replica {
         if let Some(reason) = &self.fenced {
             return Err(OrderError::Fenced(reason.to_string()));
         }
-        if let Event::ChangeMembership { mode, .. } = &event
-            && let Some(node) = self.full_member_blocking(*mode).filter(|_| self.view.serving)
+        if let Event::ChangeMembership { mode, members } = &event
+            && let Some(node) = self.full_member_blocking(*mode, members).filter(|_| self.view.serving)
         {
             return Err(OrderError::DiskFull(node));
         }

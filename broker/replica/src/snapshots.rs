@@ -195,11 +195,6 @@ impl Snapshots {
     }
 }
 
-/// Disk space for the next snapshot, which is written before older ones are deleted. The state may grow until then.
-pub(super) const fn room_for_next(snapshot: &Snapshot) -> u64 {
-    snapshot.file_bytes + snapshot.file_bytes / 4
-}
-
 fn restore(store: &SnapshotStore, snapshot: &Snapshot, group: GroupId, groups: u32) -> Result<State, String> {
     let reader = store.reader(snapshot).map_err(|error| error.to_string())?;
     if reader.snapshot().base != snapshot.base {
@@ -286,7 +281,7 @@ impl Replica {
                 let (through, bytes) = (snapshot.base.last, snapshot.file_bytes);
                 info!(group = %self.identity.group, %through, bytes, "snapshot written");
                 self.snapshots.lacks_space = false;
-                self.log.keep_free(room_for_next(&snapshot));
+                self.log.keep_room_for_snapshot(snapshot.file_bytes);
                 self.snapshots.usable.push(snapshot);
                 // The store keeps two snapshots.
                 let old = self.snapshots.usable.len().saturating_sub(2);

@@ -20,6 +20,7 @@ use crate::metrics::LogMetrics;
 use crate::options::LogOptions;
 use crate::preallocation::{PreallocationThread, Preallocator, SpaceStatus};
 use crate::recovery::{LogBase, Recovered};
+use crate::snapshot::{largest_snapshot, room_for_next};
 use crate::truncation::QuarantineFile;
 use crate::view::{Command, Ending, View};
 use crate::writer::{LogEvent, Writer, WriterMetrics};
@@ -49,7 +50,9 @@ struct Inner {
 /// Adapts the options to the disk, and creates the preallocator.
 fn prepare(fs: &Arc<dyn FileSystem>, options: &mut LogOptions) -> (Preallocator, Arc<SpaceStatus>) {
     options.fit(&**fs);
-    let status = Arc::default();
+    let status = Arc::<SpaceStatus>::default();
+    // The log preallocates a segment as soon as it is open, before the caller has seen any snapshot.
+    status.kept_free.store(room_for_next(largest_snapshot(&**fs, &options.directory)), Ordering::Relaxed);
     (Preallocator::new(Arc::clone(fs), options, Arc::clone(&status)), status)
 }
 
@@ -142,14 +145,14 @@ impl Log {
     /// written. The event [`LogEvent::Reset`] reports completion, and a `Durable` event for the new content follows.
     /// Before the reset, batches after `quarantine_after` are copied into a quarantine file.
     pub fn reset(&self, base: LogBase, quarantine_after: Option<LogIndex>) {
-        self.keep_free(0);
+        self.keep_room_for_snapshot(0);
         self.inner.view.reset(base, quarantine_after);
     }
 
-    /// Keeps `bytes` of the disk free for other files until the next reset. The log counts them as used, and makes no
-    /// segment of them.
-    pub fn keep_free(&self, bytes: u64) {
-        self.inner.disk_space.kept_free.store(bytes, Ordering::Relaxed);
+    /// Keeps room for the snapshot after one of `file_bytes`, until the next reset. The log counts that room as used, and
+    /// makes no segment of it.
+    pub fn keep_room_for_snapshot(&self, file_bytes: u64) {
+        self.inner.disk_space.kept_free.store(room_for_next(file_bytes), Ordering::Relaxed);
     }
 
     /// Bytes that can still be appended, approximately. Queued batches are already subtracted. `u64::MAX` if the free

@@ -261,13 +261,16 @@ fn without_a_leader_on_record_a_promotion_waits_for_every_member() {
 }
 
 #[test]
-fn a_replica_that_is_catching_up_is_not_promoted_while_a_member_is_missing() {
-    for (catching_up, expected) in [(false, "orders-0-1"), (true, "orders-0-2")] {
+fn a_replica_that_is_catching_up_takes_turns_with_another_while_a_member_is_missing() {
+    for (catching_up, failures, expected) in
+        [(false, 0, "orders-0-1"), (true, 0, "orders-0-2"), (true, 1, "orders-0-1")]
+    {
         let (mut observed, memory) = converged(Mode::Async, 3);
         stop(&mut observed, 0);
         let longest = observed.members[1].report.as_mut().expect("answers");
         (longest.last_index, longest.catching_up) = (longest.last_index + 10, catching_up);
-        let memory = decide(&observed, &memory, at(2000)).memory;
+        let mut memory = decide(&observed, &memory, at(2000)).memory;
+        memory.failures = failures;
         let decision = decide(&observed, &memory, at(20_000));
         assert_eq!(orders(&decision), [(2, expected.to_owned(), OrderKind::Promote)]);
     }

@@ -86,11 +86,11 @@ impl Core {
     /// forced promotion may have overridden it.
     pub(crate) fn min_membership_version(&self) -> u64 {
         let forced = self.memberships.forced().map_or(0, Membership::version);
-        // After a reset of the log, the newest known membership may never have been committed.
-        if self.membership().can_lose_commits() || self.commit == LogIndex::ZERO {
+        if self.membership().can_lose_commits() {
             return forced;
         }
-        let committed = self.memberships.at(self.commit).map_or(0, |(_, membership)| membership.version());
-        forced.max(committed)
+        // A membership that has outlived its batch, after a reset or a power failure, may never have been committed.
+        let committed = self.memberships.at(self.commit).filter(|(at, _)| *at > LogIndex::ZERO);
+        forced.max(committed.map_or(0, |(_, membership)| membership.version()))
     }
 }

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::marker::UnfinishedTransfer;
 use super::{SnapshotOffer, TransferError, TransferId, TransferStep};
 use crate::replica::{Replica, Tail};
-use crate::snapshots::{LoadedState, room_for_next};
+use crate::snapshots::LoadedState;
 
 type Reply = oneshot::Sender<Result<(), TransferError>>;
 
@@ -262,7 +262,7 @@ impl Replica {
         let base = consensus_base(snapshot_base, &self.view.membership);
         let base = base.ok_or(TransferError::Malformed("its membership cannot be read"))?;
         let event = Event::SnapshotArrived { from: *from, epoch: *epoch, base, round: *round };
-        self.log.keep_free(room_for_next(&snapshot));
+        self.log.keep_room_for_snapshot(snapshot.file_bytes);
         self.snapshots.use_received(snapshot);
         let answer = self.step_core(event, now);
         self.execute(now);

@@ -20,7 +20,6 @@ use crate::publish::Publisher;
 use crate::replica::{Identity, Replica, Tail};
 use crate::settings::Settings;
 use crate::snapshot_transfer::OutgoingTransfers;
-use crate::snapshots::room_for_next;
 use crate::usage::Usage;
 use crate::view::Status;
 
@@ -186,9 +185,6 @@ impl JoiningReplica {
         let known = view.membership.clone().non_empty();
         join_status.send_replace(JoinStatus { membership: known, joined: true });
         let space = disk.log.metrics().space;
-        if let Some(snapshot) = disk.snapshots.newest() {
-            disk.log.keep_free(room_for_next(&snapshot));
-        }
         let mut replica = Replica {
             identity,
             inputs,

@@ -25,14 +25,12 @@ impl<B: HttpBody<Data = Bytes> + Unpin> RequestBody<B> {
         Self { seen: [None, None], rest: body }
     }
 
-    /// Decodes the request without waiting. `None` unless its first frame is one valid message without compression, and
-    /// nothing follows. `admit` gets the length of the message before more is read.
-    pub(crate) fn try_decode<M: Message + Default, A>(
-        &mut self,
-        admit: impl FnOnce(usize) -> Option<A>,
-    ) -> Option<(M, A)> {
+    /// Returns the request's message without waiting. `None` unless its first frame is one message without compression,
+    /// and nothing follows. `admit` gets the length of the message before more is read.
+    pub(crate) fn try_message<A>(&mut self, admit: impl FnOnce(usize) -> Option<A>) -> Option<(Bytes, A)> {
         let [first, second] = &mut self.seen;
-        let (prefix, message) = peek(&mut self.rest, first)?.split_first_chunk::<PREFIX_LEN>()?;
+        let frame = peek(&mut self.rest, first)?;
+        let (prefix, message) = frame.split_first_chunk::<PREFIX_LEN>()?;
         let [0, length @ ..] = *prefix else { return None };
         if u32::from_be_bytes(length) as usize != message.len() {
             return None;
@@ -41,9 +39,16 @@ impl<B: HttpBody<Data = Bytes> + Unpin> RequestBody<B> {
         // Some clients end the stream with an empty frame.
         let is_complete = self.rest.is_end_stream()
             || (peek(&mut self.rest, second)?.is_empty() && self.rest.is_end_stream());
-        // Decoding copies the bodies. They would otherwise keep the connection's whole read buffer in memory.
-        Some((is_complete.then(|| M::decode(message))?.ok()?, admission))
+        is_complete.then(|| (frame.slice(PREFIX_LEN..), admission))
     }
+}
+
+/// Decodes a copy, because the bodies would otherwise keep the connection's whole read buffer in memory.
+///
+/// # Errors
+/// The status that the generated server has for an invalid message.
+pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(&message[..]).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Moves the next frame into `slot` if it has arrived, and returns its data.
@@ -150,14 +155,16 @@ mod tests {
     #[test]
     fn a_complete_request_is_decoded_at_once() {
         for frames in [&[WHOLE][..], &[WHOLE, b""]] {
-            let (decoded, length): (Resource, _) = body(frames, true).try_decode(Some).unwrap();
-            assert_eq!((decoded.name.as_str(), length), ("t", 3));
+            let (message, length) = body(frames, true).try_message(Some).unwrap();
+            assert_eq!((decode::<Resource>(message).unwrap().name.as_str(), length), ("t", 3));
         }
+        let invalid = decode::<Resource>(Bytes::from_static(b"\x12\x09t")).unwrap_err();
+        assert_eq!(invalid.code(), tonic::Code::Internal);
     }
 
     #[test]
     fn every_other_request_keeps_all_its_frames() {
-        let cases: [(&[&'static [u8]], bool, bool); 8] = [
+        let cases: [(&[&'static [u8]], bool, bool); 7] = [
             (&[], false, true),
             (&[WHOLE], false, true),
             (&[WHOLE], true, false),
@@ -165,11 +172,10 @@ mod tests {
             (&[WHOLE, b"", WHOLE], true, true),
             (&[&WHOLE[..6], &WHOLE[6..]], true, true),
             (&[b"\x01\0\0\0\x03\x12\x01t"], true, true),
-            (&[b"\0\0\0\0\x03\x12\x09t"], true, true),
         ];
         for (frames, is_closed, has_memory) in cases {
             let mut body = body(frames, is_closed);
-            assert_eq!(body.try_decode::<Resource, _>(|_| has_memory.then_some(())), None, "{frames:?}");
+            assert_eq!(body.try_message(|_| has_memory.then_some(())), None, "{frames:?}");
             let left: Vec<Bytes> = std::iter::from_fn(|| peek(&mut body, &mut None).cloned()).collect();
             assert_eq!(left, frames);
         }

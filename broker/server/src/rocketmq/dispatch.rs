@@ -1,10 +1,11 @@
 //! Takes each gRPC call of a client to the service.
 //!
 //! Sends and acknowledgements come once for each message. They go there directly if they have arrived completely and
-//! their memory is free. All other calls, and every invalid one, go through the memory limit and the generated server.
+//! their memory is free. All other calls go through the memory limit and the generated server.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use http::Request;
 use hyper::body::Incoming;
@@ -48,17 +49,15 @@ impl Dispatcher {
         let mut request = request.map(RequestBody::new);
         let admit = |length| self.memory.try_reserve_call(length);
         if request.uri().path() == SEND
-            && let Some((send, memory)) = request.body_mut().try_decode(admit)
+            && let Some((message, memory)) = request.body_mut().try_message(admit)
         {
-            let (service, call) =
-                (Arc::clone(&self.service), tonic::Request::from_http(request.map(|_| send)));
-            directly(async move { service.send_message(call).await }, memory)
+            let (service, request) = (Arc::clone(&self.service), request.map(|_| message));
+            directly(async move { service.send_message(decoded(request)?).await }, memory)
         } else if request.uri().path() == ACKNOWLEDGE
-            && let Some((ack, memory)) = request.body_mut().try_decode(admit)
+            && let Some((message, memory)) = request.body_mut().try_message(admit)
         {
-            let (service, call) =
-                (Arc::clone(&self.service), tonic::Request::from_http(request.map(|_| ack)));
-            directly(async move { service.ack_message(call).await }, memory)
+            let (service, request) = (Arc::clone(&self.service), request.map(|_| message));
+            directly(async move { service.ack_message(decoded(request)?).await }, memory)
         } else {
             // The generated server is always ready.
             Answer {
@@ -67,6 +66,13 @@ impl Dispatcher {
             }
         }
     }
+}
+
+/// Runs in the first poll of its call. A decoded request can be hundreds of times as large as its bytes, so a connection
+/// must refuse one before it decodes the next.
+fn decoded<M: Message + Default>(request: Request<Bytes>) -> tonic::Result<tonic::Request<M>> {
+    let (head, message) = request.into_parts();
+    Ok(tonic::Request::from_http(Request::from_parts(head, unary::decode(message)?)))
 }
 
 /// The request was a single frame, so the call is small.

@@ -42,7 +42,7 @@ pub(crate) fn first_segment(
     base: &LogBase,
 ) -> Result<(IndexedSegment, ActiveSegment), IoFailure> {
     let planned = next_capacity(None, segment_bytes);
-    let (file, capacity) = housekeeping.take(planned, planned)?;
+    let (file, capacity) = housekeeping.take_first(planned)?;
     let (first, base, timestamp) = (base.last.index.next(), base.position, base.timestamp);
     let header = SegmentHeader { group, base, first, capacity, salt: fs.entropy() };
     let file = begin_segment(fs, folder, file, &header)?;

@@ -54,6 +54,11 @@ pub trait FileSystem: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Free bytes that are needed to replace a few small files.
+    fn reserve(&self) -> u64 {
+        16 * 1024
+    }
+
     /// Takes the exclusive lock of a file, which is created if necessary. Fails with `WouldBlock` if another process
     /// holds it. Dropping the guard releases the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;

@@ -75,6 +75,11 @@ impl FileSystem for RealFileSystem {
         Ok(Some(space.f_bavail.saturating_mul(space.f_frsize)))
     }
 
+    /// File systems such as XFS set aside dozens of blocks before they create a file.
+    fn reserve(&self) -> u64 {
+        512 * 1024
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;

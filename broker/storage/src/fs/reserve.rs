@@ -1,6 +1,6 @@
 //! The last bytes of a disk, which only small state files may use.
 //!
-//! Invariant: segments, snapshots, index files and quarantine files leave [`RESERVE`] bytes free. A replica has to
+//! Invariant: segments, snapshots, index files and quarantine files leave [`FileSystem::reserve`] free. A replica has to
 //! write a state file before it can delete anything, so a disk without these bytes would stay full.
 
 use std::io::ErrorKind;
@@ -9,14 +9,11 @@ use std::path::Path;
 use super::FileSystem;
 use crate::error::{IoContext, IoFailure};
 
-/// Bytes for the temporary copies of state files.
-const RESERVE: u64 = 16 * 1024;
-
 /// Fails like a full disk unless `bytes` more fit into `folder` besides the reserve. Succeeds if the free space is
 /// unknown.
 pub(crate) fn ensure_room(fs: &dyn FileSystem, folder: &Path, bytes: u64) -> Result<(), IoFailure> {
     match fs.free_space(folder) {
-        Ok(Some(free)) if free < bytes.saturating_add(RESERVE) => {
+        Ok(Some(free)) if free < bytes.saturating_add(fs.reserve()) => {
             Err(ErrorKind::StorageFull.into()).during("add a file to", folder)
         }
         _ => Ok(()),

@@ -39,6 +39,10 @@ pub(crate) trait Housekeeping: std::fmt::Debug + Send {
     /// a temporary name and may not be durable yet.
     fn take(&mut self, planned: u64, needed: u64) -> Result<(OpenFile, u64), IoFailure>;
 
+    /// Like [`Self::take`], for a log without segments. It may use the last bytes of the disk, because such a log cannot
+    /// wait for space.
+    fn take_first(&mut self, capacity: u64) -> Result<(OpenFile, u64), IoFailure>;
+
     /// Writes the index file of a complete segment.
     fn seal(&mut self, job: SealJob);
 
@@ -84,11 +88,19 @@ impl Preallocator {
         }
     }
 
-    /// Makes a file at once by only reserving its space. It leaves room for the next snapshot, without which no segment
-    /// could be deleted.
+    /// Makes a file at once by only reserving its space.
     fn reserve(&self, capacity: u64) -> Result<OpenFile, IoFailure> {
+        self.ensure_room(capacity)?;
+        self.allocate(capacity)
+    }
+
+    /// A segment must leave room for the next snapshot, without which no segment could be deleted.
+    fn ensure_room(&self, capacity: u64) -> Result<(), IoFailure> {
         let kept_free = self.status.kept_free.load(Ordering::Relaxed);
-        ensure_room(&*self.fs, &self.folder, capacity.saturating_add(kept_free))?;
+        ensure_room(&*self.fs, &self.folder, capacity.saturating_add(kept_free))
+    }
+
+    fn allocate(&self, capacity: u64) -> Result<OpenFile, IoFailure> {
         self.complete(OpenFile::create(&*self.fs, self.new_name())?, |file| file.allocate(capacity))
     }
 
@@ -111,7 +123,7 @@ impl Preallocator {
     pub(crate) fn available(&self, ready: bool) -> Option<u64> {
         let free = self.fs.free_space(&self.folder).ok().flatten()?;
         let files = u64::from(ready) + u64::from(self.recycled.lock().is_some());
-        Some(free.saturating_add(files * self.full_size))
+        Some(free.saturating_sub(self.fs.reserve()).saturating_add(files * self.full_size))
     }
 
     pub(crate) const fn full_size(&self) -> u64 {
@@ -178,6 +190,13 @@ impl Housekeeping for Preallocator {
 
     fn take(&mut self, planned: u64, _needed: u64) -> Result<(OpenFile, u64), IoFailure> {
         self.make(planned, &mut || true).map(|file| (file, planned))
+    }
+
+    fn take_first(&mut self, capacity: u64) -> Result<(OpenFile, u64), IoFailure> {
+        match self.ensure_room(capacity) {
+            Ok(()) => self.take(capacity, capacity),
+            Err(_) => Ok((self.allocate(capacity)?, capacity)),
+        }
     }
 
     fn seal(&mut self, job: SealJob) {

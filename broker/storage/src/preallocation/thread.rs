@@ -134,6 +134,13 @@ impl Housekeeping for PreallocationThread {
         }
     }
 
+    fn take_first(&mut self, capacity: u64) -> Made {
+        let made =
+            self.ready(capacity).unwrap_or_else(|| Ok((self.preallocator.allocate(capacity)?, capacity)));
+        self.status.update(&self.preallocator);
+        made
+    }
+
     fn seal(&mut self, job: SealJob) {
         self.send(Task::Seal(job));
     }

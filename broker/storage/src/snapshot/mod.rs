@@ -179,6 +179,19 @@ impl SnapshotStore {
     }
 }
 
+/// Bytes of the largest snapshot file in the group's folder. Files that cannot be read count as empty.
+pub(crate) fn largest_snapshot(fs: &dyn FileSystem, directory: &Path) -> u64 {
+    let folder = directory.join(FOLDER);
+    let length = |name| fs.open(&folder.join(name)).and_then(|file| file.len()).unwrap_or(0);
+    fs.list(&folder).unwrap_or_default().iter().map(length).max().unwrap_or(0)
+}
+
+/// Disk space for the snapshot after one of `file_bytes`. It is written before older ones are deleted, and the state may
+/// grow until then.
+pub(crate) const fn room_for_next(file_bytes: u64) -> u64 {
+    file_bytes + file_bytes / 4
+}
+
 /// Reads all snapshots in the group's folder, without changing anything.
 pub(crate) fn inspect_snapshots(
     fs: &Arc<dyn FileSystem>,

@@ -226,14 +226,34 @@ fn the_real_file_system_knows_its_free_space() {
 
 #[test]
 fn a_growing_log_leaves_room_for_the_next_snapshot_and_for_state_files() {
-    for kept_free in [0, SEGMENT / 2] {
+    for snapshot_bytes in [0, SEGMENT / 2] {
         let fs = MemFileSystem::new(10);
-        let capacity = 5 * SEGMENT + 12_000;
-        fs.set_capacity(Some(capacity + kept_free));
+        let (capacity, room) = (5 * SEGMENT + 12_000 + snapshot_bytes, snapshot_bytes + fs.reserve());
+        fs.set_capacity(Some(capacity));
         let (log, _, events) = open(&fs, options("/data")).unwrap();
-        log.keep_free(kept_free);
+        log.keep_room_for_snapshot(snapshot_bytes);
         log.append(LogModel::new().write_many(epoch(1), 24, 20_000));
         events.wait_space(Space::Exhausted);
-        assert!(fs.used() + 16 * 1024 <= capacity, "{} of {capacity} bytes are used", fs.used());
+        assert!(fs.used() + room <= capacity, "{} of {capacity} bytes are used", fs.used());
     }
+}
+
+#[test]
+fn a_log_that_is_opened_leaves_room_for_the_snapshot_after_those_on_the_disk() {
+    let fs = MemFileSystem::new(11);
+    drop(open_core(&fs, "/data").unwrap());
+    fs.create_dir(Path::new("/data/snapshot")).unwrap();
+    fs.create(Path::new("/data/snapshot/1.snap")).unwrap().allocate(SEGMENT).unwrap();
+    fs.set_capacity(Some(fs.used() + 2 * SEGMENT));
+    let (log, _, events) = open(&fs, options("/data")).unwrap();
+    log.append(LogModel::new().write_many(epoch(1), 12, 20_000));
+    events.wait_space(Space::Exhausted);
+    assert_eq!(segments(&fs, "/data").len(), 1);
+}
+
+#[test]
+fn the_first_segment_may_use_the_reserve() {
+    let fs = MemFileSystem::new(12);
+    fs.set_capacity(Some(SEGMENT + 12_000));
+    open_core(&fs, "/data").unwrap();
 }

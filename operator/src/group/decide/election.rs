@@ -188,8 +188,9 @@ fn choose<'a>(
             // Any replica that wins a campaign has every committed entry, so after two failures try another one.
             let give_up = match kind {
                 OrderKind::Campaign => failed && memory.failures >= 2,
-                // A replica that is catching up needs the votes of all members, and one of them may be lost for good.
-                OrderKind::Promote => report.catching_up && !all_answer,
+                // A replica that is catching up needs the votes of all members. Only the brokers can tell whether a
+                // silent one is lost, so the others take turns with it.
+                OrderKind::Promote => report.catching_up && !all_answer && memory.failures.is_multiple_of(2),
             };
             let leaving = !observed.is_wanted(member) || member.pod.as_ref().is_none_or(|pod| pod.deleting);
             (
