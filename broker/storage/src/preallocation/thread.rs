@@ -138,7 +138,7 @@ impl Housekeeping for PreallocationThread {
         let made =
             self.ready(capacity).unwrap_or_else(|| Ok((self.preallocator.allocate(capacity)?, capacity)));
         self.status.update(&self.preallocator);
-        made
+        made.map_err(|error| IoFailure { path: "the next segment".into(), ..error })
     }
 
     fn seal(&mut self, job: SealJob) {

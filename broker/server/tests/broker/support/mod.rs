@@ -130,7 +130,20 @@ impl Group {
         for index in 0..group.nodes.len() {
             group.start_node(index).await;
         }
+        if group.plan.replication.contains("raft") && group.plan.first_members >= group.nodes.len() {
+            group.until_all_follow().await;
+        }
         group
+    }
+
+    /// Nodes that start together may campaign together, so the first leader may be deposed at once.
+    async fn until_all_follow(&self) {
+        until("all nodes follow one leader", async || {
+            let epoch = self.view(self.leader().await).epoch;
+            let follows = |view: GroupView| view.leader.is_some() && view.epoch == epoch;
+            (0..self.nodes.len()).map(|index| self.view(index)).all(follows).then_some(())
+        })
+        .await;
     }
 
     /// The configuration of a node. It connects to the others through [`Self::network`].
