@@ -5,7 +5,7 @@
 //! messages of the log. The last space is reserved for commands that delete something, and for old messages that the
 //! leader copies forward. Refused commands are not stored, and are accepted again as soon as there is space.
 
-use mainstay_consensus::Mode;
+use mainstay_consensus::{MemberKind, MemberView, Mode};
 use mainstay_messaging::{Command, Receive};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::NodeId;
@@ -77,6 +77,19 @@ impl Replica {
         let leaves_async = self.view.membership.mode() == Mode::Async && mode != Mode::Async;
         let is_full = |node: &NodeId| self.peer_spaces.get(node).is_some_and(|space| *space >= Space::Scarce);
         members.iter().copied().find(is_full).filter(|_| leaves_async)
+    }
+
+    /// On a leader: a connected voter that has more of the log on its disk, and space for the commands that free some.
+    pub(super) fn follower_with_space(&self) -> Option<NodeId> {
+        let is_fit = |member: &&MemberView| {
+            let space = self.peer_spaces.get(&member.id).copied().unwrap_or_default();
+            let is_ahead = member.caught_up && member.matched > self.persisted;
+            member.kind == MemberKind::Voter
+                && is_ahead
+                && space < Space::Exhausted
+                && self.peers.is_connected(member.id)
+        };
+        self.view.members.iter().filter(is_fit).max_by_key(|member| member.matched).map(|member| member.id)
     }
 
     /// Whether this replica's disk is short of space.

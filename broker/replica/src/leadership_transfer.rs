@@ -5,11 +5,13 @@
 //! found.
 //!
 //! Heartbeats need no disk, so followers do not notice by themselves that the leader's disk hangs. A leader with a full
-//! disk goes on leading, because the disks of the other replicas may be full as well.
+//! disk goes on leading while it can write the commands that free space, or while the followers are full as well.
 
 use std::time::{Duration, Instant};
 
 use mainstay_consensus::Event;
+use mainstay_record::LogIndex;
+use mainstay_storage::Space;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -36,12 +38,14 @@ pub(super) struct HungDisk {
     /// A disk that is busy for this long counts as hung.
     after: Duration,
     next_attempt: Instant,
+    /// The last persisted batch, and since when the next one has been waiting for space.
+    blocked: Option<(LogIndex, Instant)>,
 }
 
 impl HungDisk {
     /// `election_max` is the longest time that followers wait for a lost leader before they elect a new one.
     pub(super) fn new(election_max: Duration, now: Instant) -> Self {
-        Self { after: 2 * election_max, next_attempt: now }
+        Self { after: 2 * election_max, next_attempt: now, blocked: None }
     }
 }
 
@@ -78,6 +82,24 @@ impl Replica {
             warn!(group = %self.identity.group, ?busy, "disk hangs: transferring leadership");
             self.hung_disk.next_attempt = now + HUNG_DISK_PAUSE;
             self.process_event(Event::StepDown { to: None }, now);
+        }
+    }
+
+    /// A leader that cannot write has no way to free space. As a follower, it applies the deletions of another leader.
+    pub(super) fn step_down_if_disk_stays_full(&mut self, now: Instant) {
+        if self.space != Space::Exhausted || self.unpersisted() == 0 {
+            self.hung_disk.blocked = None;
+            return;
+        }
+        let waiting = self.hung_disk.blocked.filter(|(persisted, _)| *persisted == self.persisted);
+        let (_, since) = *self.hung_disk.blocked.insert(waiting.unwrap_or((self.persisted, now)));
+        if now < self.hung_disk.next_attempt.max(since + self.hung_disk.after) {
+            return;
+        }
+        if let Some(to) = self.follower_with_space() {
+            warn!(group = %self.identity.group, %to, "disk stays full: transferring leadership");
+            self.hung_disk.next_attempt = now + HUNG_DISK_PAUSE;
+            self.process_event(Event::StepDown { to: Some(to) }, now);
         }
     }
 

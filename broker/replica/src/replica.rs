@@ -160,6 +160,7 @@ impl Replica {
         self.update_caught_up();
         self.run_retention(now);
         self.step_down_if_disk_hangs(now);
+        self.step_down_if_disk_stays_full(now);
         self.step_down_when_idle(now);
         self.release_due_messages(now);
         self.start_polls(now);
@@ -264,7 +265,7 @@ impl Replica {
     }
 
     /// Number of batches that this leader has proposed and not persisted.
-    fn unpersisted(&self) -> u64 {
+    pub(super) fn unpersisted(&self) -> u64 {
         self.core.next_entry().map_or(0, |next| next.index.0.saturating_sub(self.persisted.0 + 1))
     }
 

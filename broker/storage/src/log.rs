@@ -149,6 +149,11 @@ impl Log {
         self.inner.view.reset(base, quarantine_after);
     }
 
+    /// Tells a reset that waits for space in quarantine about the log of a leader. Entries of that log are not copied.
+    pub fn exempt_from_quarantine(&self, leader_log: Extent) {
+        self.inner.view.exempt_from_quarantine(leader_log);
+    }
+
     /// Keeps room for the snapshot after one of `file_bytes`, until the next reset. The log counts that room as used, and
     /// makes no segment of it.
     pub fn keep_room_for_snapshot(&self, file_bytes: u64) {

@@ -206,7 +206,8 @@ impl Writer {
                 failed.map_or(Ok(()), Err)?;
             }
             Command::Reset(base, quarantine_after) => {
-                let reset = core.reset(LogBase::clone(&base), quarantine_after);
+                let needed = |after| self.view.quarantine_after(after, &core.tail().extent());
+                let reset = core.reset(LogBase::clone(&base), quarantine_after.map(needed));
                 if let Progress::Full(error) = progress(reset)? {
                     self.commands.push(Command::Reset(base, quarantine_after));
                     return Ok(Progress::Full(error));

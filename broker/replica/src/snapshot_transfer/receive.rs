@@ -103,6 +103,7 @@ impl Replica {
         // The old log may be waiting for space in quarantine. Under a new marker, a restart could take it for this
         // transfer's and delete it.
         if self.pending_resets > 0 {
+            self.log.exempt_from_quarantine(offer.snapshot_base.history());
             return Err(TransferError::ResetPending);
         }
         self.abandon_transfer();

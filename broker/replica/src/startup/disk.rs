@@ -12,8 +12,8 @@ use mainstay_consensus::{
 use mainstay_record::{Batch, EntryId, LogIndex, LogPosition};
 use mainstay_storage::inspect::{Repair, repair};
 use mainstay_storage::{
-    DataFolder, Extent, FileSystem, FolderError, Log, LogBase, LogOptions, OpenError, Recovered,
-    SnapshotError, SnapshotStore, StateError, StateFile, finish_rescue, move_corrupt_suffix,
+    DataFolder, FileSystem, FolderError, Log, LogBase, LogOptions, OpenError, Recovered, SnapshotError,
+    SnapshotStore, StateError, StateFile, finish_rescue, move_corrupt_suffix,
 };
 
 use super::data_loss::{self, CopiesElsewhere};
@@ -179,8 +179,7 @@ impl Disk {
         let membership = self.membership.as_ref().filter(|_| is_old_log);
         let quarantine_after = membership.and_then(|membership| self.only_copy_after(membership));
         // Entries that the leader's log once had need no quarantine, which might not fit on the disk.
-        let LogBase { last, epochs, .. } = transfer.log_base;
-        let shared = self.recovered.extent().shared_with(&Extent { base: EntryId::ZERO, last, epochs });
+        let shared = self.recovered.extent().shared_with(&transfer.log_base.history());
         self.reset_log(quarantine_after.map(|after| after.max(shared.unwrap_or(after))));
         Ok(())
     }

@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use mainstay_record::{Batch, EntryId, Epoch, GroupId, LogIndex, LogPosition, MAX_LOG_VALUE, Timestamp};
 
 use crate::error::{IoFailure, OpenError};
+use crate::extent::Extent;
 use crate::fields::{append_checksum, strip_checksum};
 use crate::fs::{FileSystem, read_file, replace_file};
 use crate::segment::FORMAT_VERSION;
@@ -46,6 +47,11 @@ impl LogBase {
     /// `None` if the bytes are not a valid base.
     pub fn from_bytes(mut bytes: Bytes) -> Option<Self> {
         Self::decode(&mut bytes).filter(|base| bytes.is_empty() && base.is_consistent())
+    }
+
+    /// All entries through `last`.
+    pub fn history(&self) -> Extent {
+        Extent { base: EntryId::ZERO, last: self.last, epochs: self.epochs.clone() }
     }
 
     /// Whether the last entry belongs to the last epoch, and all values are in range.

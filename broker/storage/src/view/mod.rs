@@ -5,6 +5,7 @@
 //! lock is held for memory operations only.
 
 mod command;
+mod exemption;
 mod read_cache;
 mod state;
 
@@ -105,6 +106,7 @@ impl View {
             queued: Backlog::default(),
             quarantined,
             dismissed: Vec::new(),
+            exempt: None,
             ending: None,
             failed: None,
         };
@@ -194,6 +196,7 @@ impl View {
         }
         if base.is_consistent() {
             state.reset(&base);
+            state.exempt = None;
             self.read_cache.clear();
             state.queue.push(Command::Reset(Box::new(base), quarantine_after));
         } else {

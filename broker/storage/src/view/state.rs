@@ -9,6 +9,7 @@ use mainstay_record::{Batch, LogIndex, LogPosition};
 
 use super::{Backlog, Command, Ending, Generation, Next};
 use crate::error::{LogError, ReadError};
+use crate::extent::Extent;
 use crate::recovery::LogBase;
 use crate::tail::LogTail;
 use crate::truncation::QuarantineFile;
@@ -29,6 +30,8 @@ pub(super) struct State {
     pub(super) quarantined: Vec<QuarantineFile>,
     /// Quarantine files that are no longer listed.
     pub(super) dismissed: Vec<PathBuf>,
+    /// Entries that the newest reset need not copy into quarantine.
+    pub(super) exempt: Option<Extent>,
     pub(super) ending: Option<Ending>,
     pub(super) failed: Option<Arc<LogError>>,
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use mainstay_record::LogIndex;
 use mainstay_storage::{
-    FileSystem, Log, LogError, LogEvent, MemFileSystem, Operation, RealFileSystem, Space, Stopped, TailFate,
-    Unsynced,
+    FileSystem, Log, LogBase, LogError, LogEvent, MemFileSystem, Operation, RealFileSystem, Space, Stopped,
+    TailFate, Unsynced,
 };
 
 use crate::support;
@@ -256,4 +256,19 @@ fn the_first_segment_may_use_the_reserve() {
     let fs = MemFileSystem::new(12);
     fs.set_capacity(Some(SEGMENT + 12_000));
     open_core(&fs, "/data").unwrap();
+}
+
+#[test]
+fn a_waiting_reset_quarantines_only_what_the_leader_lacks() {
+    let fs = MemFileSystem::new(13);
+    let (log, _, events) = open(&fs, options("/data")).unwrap();
+    let mut model = LogModel::new();
+    log.append(model.write_many(epoch(1), 12, 20_000));
+    events.wait_durable(model.last());
+    wait_for_preallocated(&fs);
+    fs.set_capacity(Some(fs.used() + SEGMENT));
+    log.reset(LogBase::default(), Some(LogIndex::ZERO));
+    log.exempt_from_quarantine(model.base_at(11).history());
+    events.wait("a reset", |event| matches!(event, LogEvent::Reset).then_some(()));
+    assert_eq!(log.quarantined()[0].load(&fs).unwrap(), model.batches[11..]);
 }
