@@ -188,7 +188,7 @@ async fn connect(name: &str, address: &str, certificate: CurrentCertificate) -> 
         .connect_with_connector(Dialer { certificate, fallback: Fallback::None, timeout: CONNECT_TIMEOUT })
         .await
         .with_context(|| {
-            format!("cannot connect to {name} {address} (on Kubernetes, use `kubectl mainstay`)")
+            format!("no broker answers (on Kubernetes, use `kubectl mainstay`): cannot connect to {name} {address}")
         })
 }
 
