@@ -68,7 +68,7 @@ pub struct BrokerGroupSpec {
     /// How long a leader must be unavailable before it is replaced.
     #[schemars(length(max = 20))]
     pub failover_delay: String,
-    /// What administrators have asked for by annotations of the `BrokerCluster`.
+    /// The actions that administrators have requested by annotations of the `BrokerCluster`.
     #[serde(default, skip_serializing_if = "GroupActions::is_none")]
     pub actions: GroupActions,
 }

@@ -57,15 +57,15 @@ pub struct NetworkPolicy {
     /// Whether the operator creates it.
     #[serde(default = "enabled")]
     pub enabled: bool,
-    /// Who may use the ports for clients. Empty: everybody.
+    /// The peers that may use the ports for clients. Empty: everybody.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "free_objects")]
     pub clients: Vec<Value>,
-    /// Who may read metrics. Empty: everybody.
+    /// The peers that may read metrics. Empty: everybody.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "free_objects")]
     pub metrics: Vec<Value>,
-    /// Who may use the internal port, besides the brokers of this cluster and the operator.
+    /// The peers that may use the internal port, besides the brokers of this cluster and the operator.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "free_objects")]
     pub administrators: Vec<Value>,

@@ -51,7 +51,9 @@ spec:
             description: One broker group. Only the operator writes it.
             properties:
               actions:
-                description: What administrators have asked for by annotations of the `BrokerCluster`.
+                description: >-
+                  The actions that administrators have requested by annotations of the
+                  `BrokerCluster`.
                 properties:
                   activity:
                     default: Running

@@ -1,4 +1,4 @@
-//! What a load costs the processes of a server, and tables that compare two servers round by round.
+//! The cost of a load to the processes of a server, and tables that compare two servers round by round.
 
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ impl Sample {
     }
 }
 
-/// What a ratio should be.
+/// The target for a ratio.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Goal {
     AtLeast(f64),

@@ -43,7 +43,7 @@ impl Workload {
     }
 }
 
-/// What each of the loops repeats.
+/// The calls that each of the loops repeats.
 pub(crate) trait Operation: Clone + Send + 'static {
     /// Returns how many messages it has moved, or the status with which the broker has refused.
     async fn run(&self, connection: &Connection) -> anyhow::Result<Result<usize, Status>>;

@@ -227,15 +227,15 @@ spec:
                 properties:
                   administrators:
                     description: >-
-                      Who may use the internal port, besides the brokers of this cluster and the
-                      operator.
+                      The peers that may use the internal port, besides the brokers of this cluster
+                      and the operator.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 64
                     type: array
                   clients:
-                    description: "Who may use the ports for clients. Empty: everybody."
+                    description: "The peers that may use the ports for clients. Empty: everybody."
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -246,7 +246,7 @@ spec:
                     description: Whether the operator creates it.
                     type: boolean
                   metrics:
-                    description: "Who may read metrics. Empty: everybody."
+                    description: "The peers that may read metrics. Empty: everybody."
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true

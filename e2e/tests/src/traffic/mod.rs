@@ -45,7 +45,7 @@ pub struct TrafficOptions {
     pub outside: Option<Outside>,
 }
 
-/// What clients outside of the cluster know.
+/// The settings of clients outside of the cluster.
 #[derive(Debug, Clone)]
 pub struct Outside {
     pub endpoint: String,

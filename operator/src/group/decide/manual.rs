@@ -1,4 +1,4 @@
-//! What administrators ask of a group: a leadership transfer, or hibernation.
+//! The requests of administrators to a group: a leadership transfer, or hibernation.
 
 use mainstay_crds::{
     BrokerGroupStatus,

@@ -177,7 +177,7 @@ pub struct Observed {
     pub addresses: Option<Addresses>,
     /// How long a leader must be unavailable before it is replaced.
     pub failover_delay: Duration,
-    /// What administrators have asked for.
+    /// The actions that administrators have requested.
     pub actions: GroupActions,
     /// Every pod that exists, is wanted, or may have a member. Sorted by ordinal.
     pub members: Vec<Member>,
