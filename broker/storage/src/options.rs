@@ -1,11 +1,11 @@
 //! Options for opening a log.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use mainstay_record::GroupId;
 
-use crate::fs::FileSystem;
+use crate::fs::{FileSystem, file_sizes};
 
 /// When written batches are synced to the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,18 +41,11 @@ impl LogOptions {
         if free / MIN_SEGMENTS >= self.segment_bytes || self.segment_bytes <= MIN_REDUCED_BYTES {
             return;
         }
-        let disk = free.saturating_add(size_of(fs, &self.directory.join("log")));
+        let disk = free.saturating_add(file_sizes(fs, &self.directory.join("log")).iter().sum());
         let largest = (disk / MIN_SEGMENTS).max(MIN_REDUCED_BYTES);
         if largest < self.segment_bytes {
             tracing::info!(disk, segment_bytes = largest, "small disk: the log uses smaller segments");
             self.segment_bytes = largest;
         }
     }
-}
-
-/// Total size of the files in a folder. Files that cannot be read count as empty.
-fn size_of(fs: &dyn FileSystem, folder: &Path) -> u64 {
-    let names = fs.list(folder).unwrap_or_default();
-    let length = |name| fs.open(&folder.join(name)).and_then(|file| file.len()).unwrap_or(0);
-    names.iter().map(length).sum()
 }

@@ -166,3 +166,9 @@ pub(crate) fn remove_unfinished(fs: &dyn FileSystem, folder: &Path) -> Result<()
     }
     Ok(())
 }
+
+/// Bytes of each file in a folder. Files that cannot be read count as empty.
+pub(crate) fn file_sizes(fs: &dyn FileSystem, folder: &Path) -> Vec<u64> {
+    let length = |name| fs.open(&folder.join(name)).and_then(|file| file.len()).unwrap_or(0);
+    fs.list(folder).unwrap_or_default().iter().map(length).collect()
+}

@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mainstay_record::{GroupId, LogIndex};
 
 use crate::error::{IoContext, IoFailure};
-use crate::fs::{FileSystem, OpenFile, make_folder, remove_if_there, remove_unfinished, sync_parent};
+use crate::fs::{
+    FileSystem, OpenFile, file_sizes, make_folder, remove_if_there, remove_unfinished, sync_parent,
+};
 use crate::recovery::LogBase;
 
 pub use read::{SnapshotChunks, SnapshotReader};
@@ -181,9 +183,7 @@ impl SnapshotStore {
 
 /// Bytes of the largest snapshot file in the group's folder. Files that cannot be read count as empty.
 pub(crate) fn largest_snapshot(fs: &dyn FileSystem, directory: &Path) -> u64 {
-    let folder = directory.join(FOLDER);
-    let length = |name| fs.open(&folder.join(name)).and_then(|file| file.len()).unwrap_or(0);
-    fs.list(&folder).unwrap_or_default().iter().map(length).max().unwrap_or(0)
+    file_sizes(fs, &directory.join(FOLDER)).into_iter().max().unwrap_or(0)
 }
 
 /// Disk space for the snapshot after one of `file_bytes`. It is written before older ones are deleted, and the state may
