@@ -127,18 +127,18 @@ impl Tally {
         }
     }
 
-    /// Prints all failures and the last line.
+    /// Prints the skipped tests, the failures and the last line. Failures come last, because CI shows only the end.
     ///
     /// # Errors
     /// If a test failed, or there was none.
     pub(crate) fn finish(self) -> Result<()> {
         println!();
+        for skipped in &self.skipped {
+            println!("skipped: {skipped}");
+        }
         for failure in &self.failures {
             println!("failed: {}", failure.name);
             failure.output.iter().for_each(|line| println!("    {}", line.trim()));
-        }
-        for skipped in &self.skipped {
-            println!("skipped: {skipped}");
         }
         let skipped = match self.skipped.len() {
             0 => String::new(),
