@@ -128,7 +128,7 @@ impl LocalCluster {
         })?;
         control_plane.wait_for_api()?;
         control_plane.start_controllers(&self.nodes)?;
-        self.on_each_node(|node| node.start_kubernetes(layout, &self.tools))?;
+        self.nodes.iter().try_for_each(|node| node.start_kubernetes(layout, &self.tools))?;
         let manifests = volumes::manifests(&self.nodes, options.volumes_per_node, &options.volume_size)?;
         self.create(&manifests)?;
         control_plane.wait_for_services()?;

@@ -64,6 +64,10 @@ impl Daemon {
         bail!("{} has ended; the end of {}:\n{}", self.name, self.log.display(), tail(&self.log))
     }
 
+    pub(super) fn has_logged(&self, text: &str) -> bool {
+        fs::read(&self.log).is_ok_and(|log| String::from_utf8_lossy(&log).contains(text))
+    }
+
     pub(super) fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self.pid().with_context(|| format!("{} was never started", self.name))?;
         kill(pid, signal).with_context(|| format!("send {signal} to {}", self.name))

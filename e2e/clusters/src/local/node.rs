@@ -49,7 +49,8 @@ impl Node {
             .map(drop)
     }
 
-    /// Starts kubelet and kube-proxy. containerd and the API server must be running.
+    /// Starts kubelet and kube-proxy. containerd and the API server must be running. Nodes must start one by one,
+    /// because every kubelet replaces the same socket for device plugins.
     pub(super) fn start_kubernetes(&self, layout: &Layout, tools: &LocalTools) -> Result<()> {
         cgroup::create(&self.global_name())?;
         let kubernetes = tools.kubernetes.display().to_string();
@@ -63,10 +64,16 @@ impl Node {
             format!("--hostname-override={}", self.name()),
             format!("--node-ip={}", self.address()),
         ];
-        self.daemon(layout, "kubelet").start(layout, Some(&self.global_name()), &kubelet)?;
+        let daemon = self.daemon(layout, "kubelet");
+        daemon.start(layout, Some(&self.global_name()), &kubelet)?;
         let mut proxy = vec![kubernetes, "kube-proxy".into()];
         proxy.extend(proxy_arguments(layout, &self.name()));
-        self.daemon(layout, "kube-proxy").start(layout, Some(&self.global_name()), &proxy)
+        self.daemon(layout, "kube-proxy").start(layout, Some(&self.global_name()), &proxy)?;
+        progress::wait_until(&format!("the kubelet of {}", self.name()), RUNTIME_DEADLINE, || {
+            daemon.check()?;
+            Ok((!daemon.has_logged("Starting Kubelet Plugin Manager")).then(|| "it is starting".into()))
+        })
+        .map(drop)
     }
 
     /// Why the node's own programs are not ready for pods yet. An error means that one of them has ended.
