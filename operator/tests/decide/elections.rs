@@ -158,3 +158,21 @@ fn a_pair_gets_a_leader_although_its_new_voter_still_takes_itself_for_a_learner(
     });
     assert_eq!(ordered.map(|(_, member, _)| member).as_deref(), Some("orders-0-0"));
 }
+
+#[test]
+fn two_of_three_elect_a_leader_while_the_third_is_being_replaced() {
+    let (mut observed, memory) = converged(SYNC, 3);
+    let leader = observed.members[0].report.as_mut().expect("answers");
+    leader.voters.push(report(7, Role::Learner).node);
+    leader.changing = true;
+    stop(&mut observed, 1);
+    let mut memory = decide(&observed, &memory, at(10_000)).memory;
+    let restarted = observed.members[0].report.as_mut().expect("answers");
+    (restarted.role, restarted.leader, restarted.serving) = (Role::Follower, None, false);
+    let ordered = (11..30).find_map(|second| {
+        let decision = decide(&observed, &memory, at(second * 1000));
+        memory = decision.memory.clone();
+        orders(&decision).pop()
+    });
+    assert!(ordered.is_some(), "{memory:?}");
+}

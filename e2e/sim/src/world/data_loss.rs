@@ -131,12 +131,13 @@ impl World {
         }
     }
 
-    /// Whether the leader has all entries of this node. In async mode, a node may have the only copy of an entry.
+    /// Whether the leader's disk has all entries of this node. In async mode, a node may have the only copy of an entry.
     fn is_fully_replicated(&self, node: usize) -> bool {
-        let last = self.machines[node].broker.as_ref().map(Broker::last);
-        self.leader().is_some_and(|(leader, broker)| {
-            leader != node && last.is_some_and(|last| broker.log().entry(last.index) == Some(last))
-        })
+        let machine = &self.machines[node];
+        machine.broker.is_some()
+            && self.leader().is_some_and(|(leader, _)| {
+                leader != node && self.oracle.has_copy(self.machines[leader].id, machine.id)
+            })
     }
 
     /// Deletes log and snapshots of a node while it is down.
@@ -180,10 +181,8 @@ impl World {
     fn has_only_copies(&self, node: usize) -> bool {
         let machine = &self.machines[node];
         let Some(broker) = &machine.broker else { return false };
-        let is_copied = self.leader().is_some_and(|(leader, _)| {
-            leader != node && self.oracle.has_copy(self.machines[leader].id, machine.id)
-        });
-        is_copied && broker.quarantined_batches(&machine.disk).is_ok_and(|batches| batches.is_empty())
+        self.is_fully_replicated(node)
+            && broker.quarantined_batches(&machine.disk).is_ok_and(|batches| batches.is_empty())
     }
 }
 

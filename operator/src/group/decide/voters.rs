@@ -42,7 +42,7 @@ impl Voters {
         let is_newest = |known: &Self| newest.is_none_or(|newest| newest.membership_version <= known.version);
         let known = known.filter(is_newest).filter(|known| !known.is_lost(observed));
         let voters = known.unwrap_or_else(|| Self::unknown(observed, newest));
-        Self { replication: voters.without_leader(newest), ..voters }
+        Self { replication: voters.without_leader(observed, newest), ..voters }
     }
 
     /// Whether a single voter has lost this membership in a crash. It then needs the old voters and an order again.
@@ -53,11 +53,12 @@ impl Voters {
     }
 
     /// The mode that decides about elections. A leader that was lost may have changed it without the others.
-    fn without_leader(&self, newest: Option<&Report>) -> Replication {
-        let replicas = self.replication.replicas;
+    fn without_leader(&self, observed: &Observed, newest: Option<&Report>) -> Replication {
+        // During a replacement, the leader reports the lost and the new node of one pod. No quorum needs both.
+        let replicas = self.replication.replicas.min(observed.member_pods());
         match newest.filter(|report| report.kind != SpecMode::None) {
             Some(report) => Replication::new(report.kind, replicas, quorum(report.write_quorum)),
-            None => self.replication,
+            None => Replication { replicas, ..self.replication },
         }
     }
 
