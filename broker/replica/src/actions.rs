@@ -139,11 +139,19 @@ impl Replica {
         Ok(None)
     }
 
-    /// Reads batches from memory if possible, else from the disk.
+    /// Reads batches that this replica cannot go on without. After damage, its next start moves the corrupt suffix
+    /// away instead of failing here again.
     pub(super) fn read(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Result<Vec<Batch>, String> {
-        self.try_read(from, through, bytes).map_err(|error| unreadable(&error))
+        let read = self.try_read(from, through, bytes);
+        if let Err(ReadError::Damaged { segment, .. }) = &read
+            && let Err(error) = self.jobs.blocking(|| self.log.verify_at_next_start(segment))
+        {
+            tracing::warn!(group = %self.identity.group, %error, "cannot mark a damaged segment for repair");
+        }
+        read.map_err(|error| unreadable(&error))
     }
 
+    /// Reads batches from memory if possible, else from the disk.
     fn try_read(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Result<Vec<Batch>, ReadError> {
         let read = || self.log.read(from, through, bytes);
         if self.log.cached(from).is_some() { read() } else { self.jobs.blocking(read) }

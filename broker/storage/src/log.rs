@@ -1,6 +1,7 @@
 //! The handle of a log, which the rest of the broker uses.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
@@ -11,15 +12,16 @@ use mainstay_record::{Batch, LogIndex, TailFate};
 use parking_lot::Mutex;
 
 use crate::core::LogCore;
-use crate::error::{LogError, OpenError, ReadError, RepairError};
+use crate::error::{IoFailure, LogError, OpenError, ReadError, RepairError};
 use crate::extent::Extent;
-use crate::fs::FileSystem;
+use crate::fs::{FileSystem, remove_if_there, sync_parent};
 use crate::index::{Scrubbed, SegmentInfo};
 use crate::manual::{DiskWork, ManualWriter};
 use crate::metrics::LogMetrics;
 use crate::options::LogOptions;
 use crate::preallocation::{PreallocationThread, Preallocator, SpaceStatus};
 use crate::recovery::{LogBase, Recovered};
+use crate::segment::index_path;
 use crate::snapshot::{largest_snapshot, room_for_next};
 use crate::truncation::QuarantineFile;
 use crate::view::{Command, Ending, View};
@@ -195,6 +197,14 @@ impl Log {
     /// with the returned index. The caller decides how often to scrub.
     pub fn scrub(&self, from: LogIndex, max_bytes: usize) -> Result<Scrubbed, ReadError> {
         self.inner.view.reader().scrub(from.max(self.first()), max_bytes)
+    }
+
+    /// Makes the next start verify every batch of this segment, and so find its damage. A start otherwise trusts the
+    /// index file of a complete segment.
+    pub fn verify_at_next_start(&self, segment: &Path) -> Result<(), IoFailure> {
+        let (fs, index) = (self.inner.view.reader().pool().fs(), index_path(segment));
+        remove_if_there(fs, &index)?;
+        sync_parent(fs, &index)
     }
 
     /// Repairs a damaged batch in place, with the intact copy of another replica: see [`LogCore::repair`]. Waits for
