@@ -150,6 +150,7 @@ impl Broker {
             outbox: replica.outbox.clone(),
             registry: Arc::new(registry),
             stopping: Arc::default(),
+            last_followed: Arc::default(),
             fatal: replica.read_handle.fatal.clone(),
         };
         Ok(Self::spawn(config, ports, replica, cluster, budget, health))

@@ -1,17 +1,19 @@
 //! The HTTP port for probes and metrics (8080).
 //!
 //! A broker is live while it has no fatal error, its replica takes steps, and its disk answers. It is ready when it can
-//! answer client calls: as the leader, or by forwarding them to a leader that it is connected to.
+//! answer client calls: as the leader, or by forwarding them to a leader that it is connected to. A follower also stays
+//! ready through a failover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -23,6 +25,9 @@ use crate::peers::replication::Outbox;
 
 /// A replica or a disk that makes no progress for this long fails the liveness probe.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
+/// A follower stays ready for this long without a leader. Otherwise only the lost leader's address would remain, and gRPC
+/// waits 20 s for it.
+const FAILOVER_GRACE: Duration = Duration::from_secs(10);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The inputs of probes and metrics.
@@ -33,6 +38,8 @@ pub(crate) struct Health {
     pub(crate) outbox: Outbox,
     pub(crate) registry: Arc<Registry>,
     pub(crate) stopping: Arc<AtomicBool>,
+    /// When a probe last found this broker connected to a leader.
+    pub(crate) last_followed: Arc<Mutex<Option<Instant>>>,
     /// Why this broker cannot continue.
     pub(crate) fatal: watch::Receiver<Option<Arc<str>>>,
 }
@@ -50,7 +57,7 @@ impl Health {
         hung.map(|busy| format!("the log's writer has been waiting for the disk for {} s", busy.as_secs()))
     }
 
-    fn readiness_problem(&self) -> Option<String> {
+    fn readiness_problem(&self, now: Instant) -> Option<String> {
         if self.stopping.load(Ordering::Relaxed) {
             return Some("shutting down".to_owned());
         }
@@ -62,9 +69,15 @@ impl Health {
             // It may not know topics and consumer groups yet.
             return Some("not a voter of its group".to_owned());
         }
+        let mut last_followed = self.last_followed.lock();
+        let awaits_leader = last_followed.is_some_and(|at| now.duration_since(at) < FAILOVER_GRACE);
         match &view.leader {
+            Some(leader) if self.outbox.is_connected(leader.node) => {
+                *last_followed = Some(now);
+                None
+            }
+            _ if awaits_leader && view.problem.is_empty() => None,
             Some(leader) if leader.node == view.node => Some("leader, but not caught up yet".to_owned()),
-            Some(leader) if self.outbox.is_connected(leader.node) => None,
             Some(leader) => Some(format!("the leader {} cannot be reached", leader.node)),
             None if view.problem.is_empty() => Some("no leader is known".to_owned()),
             None => Some(view.problem),
@@ -98,7 +111,7 @@ async fn livez(State(health): State<Health>) -> Response {
 }
 
 async fn readyz(State(health): State<Health>) -> Response {
-    probe_response(health.readiness_problem())
+    probe_response(health.readiness_problem(Instant::now()))
 }
 
 async fn metrics(State(health): State<Health>) -> Response {

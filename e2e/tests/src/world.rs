@@ -120,6 +120,12 @@ impl World {
         &self.results
     }
 
+    /// The pod of the active operator. Empty while no operator holds the lease.
+    pub(crate) fn lease_holder(&self) -> Result<String> {
+        let holder = "--output=jsonpath={.items[0].spec.holderIdentity}";
+        self.cluster.kubectl(&["--namespace", SYSTEM, "get", "leases", holder])
+    }
+
     /// Waits until all deleted namespaces are gone, and makes their volumes available again.
     pub(crate) fn wait_removed(&self) -> Result<()> {
         mainstay_clusters::wait_until("deleted namespaces to be gone", Duration::from_secs(120), || {

@@ -97,6 +97,20 @@ async fn probes_show_whether_calls_can_be_answered() {
     assert_eq!(probe(&group, leader, "/livez").await.0, 200);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_stays_ready_for_the_time_of_a_failover() {
+    let mut group = Group::start(Plan::raft()).await;
+    let follower = (group.leader().await + 1) % 3;
+    let wait_for = async |group: &Group, what, path, expected: &str| {
+        until(what, async || probe(group, follower, path).await.1.contains(expected).then_some(())).await;
+    };
+    wait_for(&group, "it is ready", "/readyz", "200 OK").await;
+    (0..3).filter(|index| *index != follower).for_each(|index| group.kill(index));
+    wait_for(&group, "it has lost the others", "/metrics", "mainstay_replica_connections 0").await;
+    assert_eq!(probe(&group, follower, "/readyz").await.0, 200);
+    wait_for(&group, "it gives up", "/readyz", "503 Service").await;
+}
+
 /// Sends an HTTP request. Returns the status code and the response.
 async fn probe(group: &Group, index: usize, path: &str) -> (u16, String) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -40,8 +40,9 @@ async fn partition(
     what: &str,
 ) -> Result<()> {
     let began = Instant::now();
-    let moment = Moment::now();
     world.network.block_only(links)?;
+    // An earlier moment would count a send that was acknowledged before the partition.
+    let moment = Moment::now();
     world.log.print(format!("partitioned: {what} ({})", group.name(leader)));
     if new_leader {
         let new = group.wait_other_leader(leader, RECOVERY_TIMEOUT).await?;

@@ -80,22 +80,26 @@ fn tail_not_replicated(deployment: &Deployment<'_>) -> Result<()> {
     traffic.add_producer_on(deployment, &local, &old.node, &deployment.broker_address(&old.pod)?)?;
     traffic.wait_acknowledged(300, Duration::from_secs(60))?;
 
-    let isolated = Moment::now();
+    let connected = Moment::now();
     cluster.isolate(&old.node)?;
+    let isolated = Moment::now();
     let new = deployment.wait_new_leader(0, &old, Duration::from_secs(60))?;
     traffic.wait_acknowledged_after(isolated, Duration::from_secs(60))?;
     log(format_args!("{} was isolated, {} was promoted in epoch {}", old.pod, new.pod, new.epoch));
-    let late: BTreeSet<String> = traffic.extra_acknowledged_after(isolated)?.into_iter().collect();
+    let late: BTreeSet<String> = traffic.extra_acknowledged_after(connected)?.into_iter().collect();
     cluster.reconnect(&old.node)?;
     deployment.wait_healthy(Duration::from_secs(90))?;
 
     ensure!(!late.is_empty(), "the isolated leader acknowledged nothing, so nothing was tested");
-    // Messages that were in flight at this moment may be in the quarantined tail, in the new leader's log, or in both.
-    let in_flight = traffic.in_flight_at(isolated)?;
+    // Messages that were in flight meanwhile may be in the quarantined tail, in the new leader's log, or in both.
+    let in_flight = traffic.in_flight_between(connected, isolated)?;
     let quarantined = late.iter().cloned().chain(in_flight.iter().map(|send| send.id.clone())).collect();
     let durability = Durability::TailMayBeTruncated { quarantined };
-    let (report, _) =
-        traffic.finish(&Options { durability, leader_lost: vec![isolated], ..Options::default() })?;
+    let (report, _) = traffic.finish(&Options {
+        durability,
+        leader_lost: vec![connected, isolated],
+        ..Options::default()
+    })?;
     ensure_clean(&report, 300)?;
     // The old leader's last answers may arrive shortly after it is isolated. Later answers can only come from the new
     // leader.

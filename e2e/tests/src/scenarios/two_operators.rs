@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mainstay_clusters::wait_until;
-use serde_json::Value;
 
 use super::{ROLLOUT, Scenario, Scope, manifest, namespace};
-use crate::deployment::{Deployment, text};
+use crate::deployment::Deployment;
 use crate::log::log;
 use crate::world::{SYSTEM, World};
 
@@ -23,7 +22,7 @@ const SPEC: &str = "  replicas: 1
 ";
 
 fn run(world: &World) -> Result<()> {
-    let before = holder(world)?;
+    let before = world.lease_holder()?;
     let pods = world.cluster().kubectl(&["--namespace", SYSTEM, "get", "pods", "--output", "name"])?;
     let active = pods
         .lines()
@@ -42,17 +41,10 @@ fn run(world: &World) -> Result<()> {
         "--wait=false",
     ])?;
     let took = wait_until("the other operator to take over", Duration::from_secs(60), || {
-        let now = holder(world)?;
+        let now = world.lease_holder()?;
         Ok((now == before || now.is_empty()).then(|| format!("{now:?} holds the lease")))
     })?;
     log(format_args!("another operator took over after {:.1} s", took.as_secs_f64()));
     let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
     deployment.remove()
-}
-
-/// The holder of the operators' lease.
-fn holder(world: &World) -> Result<String> {
-    let printed = world.cluster().kubectl(&["--namespace", SYSTEM, "get", "leases", "--output", "json"])?;
-    let leases: Value = serde_json::from_str(&printed).context("parse the leases")?;
-    Ok(text(&leases["items"][0]["spec"]["holderIdentity"]))
 }

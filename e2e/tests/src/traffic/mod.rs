@@ -159,12 +159,11 @@ impl Traffic {
         Ok(ids)
     }
 
-    /// Sends of the main producer that were in flight at `moment`.
-    pub(crate) fn in_flight_at(&self, moment: Moment) -> Result<Vec<Send>> {
+    /// Sends of the main producer that were in flight at some time between the two moments.
+    pub(crate) fn in_flight_between(&self, first: Moment, last: Moment) -> Result<Vec<Send>> {
         let sends = self.producer.read_history()?.sends.into_iter();
-        let in_flight = sends.filter(|send| {
-            send.call.invoked <= moment && send.call.completed.is_none_or(|end| end >= moment)
-        });
+        let in_flight = sends
+            .filter(|send| send.call.invoked <= last && send.call.completed.is_none_or(|end| end >= first));
         Ok(in_flight.collect())
     }
 
