@@ -21,10 +21,16 @@ pub(super) type Uncounted<'a> = BTreeSet<(&'a str, ReceiveId)>;
 
 /// The broker counts an attempt only for the first message of a message group in each receive. The result has the
 /// deliveries of all other messages, and those where the first message is not known: it may have been unreadable, or
-/// may have just become a dead letter.
-pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>) -> Uncounted<'a> {
+/// may have just become a dead letter or expired.
+pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options: &Options) -> Uncounted<'a> {
     let mut heads: BTreeMap<(&str, ReceiveId), u64> = BTreeMap::new();
-    let mut first_dead_letters: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut first_removed: BTreeMap<&str, u64> = BTreeMap::new();
+    let may_have_expired = |copy: &&StoredCopy<'a>| {
+        !copy.is_acknowledged()
+            && view.sends.get(copy.id).is_some_and(|sent| options.may_be_expired(sent.send))
+    };
+    let expired: BTreeSet<&str> =
+        group.copies().iter().filter(may_have_expired).map(|copy| copy.id).collect();
     let grouped_deliveries = || {
         group.deliveries.iter().filter_map(|delivered| {
             let id = delivered.delivery.id.as_deref()?;
@@ -35,21 +41,21 @@ pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>) -> Unco
         let offset = delivered.delivery.position.offset;
         let head = heads.entry((message_group, delivered.receive_id)).or_insert(offset);
         *head = (*head).min(offset);
-        if group.is_dead_letter(id) {
-            let lowest = first_dead_letters.entry(message_group).or_insert(offset);
+        if group.is_dead_letter(id) || expired.contains(id) {
+            let lowest = first_removed.entry(message_group).or_insert(offset);
             *lowest = (*lowest).min(offset);
         }
     }
     let unseen = group.dead_letters.iter().flat_map(|dead_letters| dead_letters.by_id.keys());
     let seen: BTreeSet<&str> = grouped_deliveries().map(|(id, ..)| id).collect();
     for message_group in unseen.filter(|id| !seen.contains(*id)).filter_map(|id| message_group_of(view, id)) {
-        first_dead_letters.insert(message_group, 0);
+        first_removed.insert(message_group, 0);
     }
     let is_uncounted = |(id, message_group, delivered): (&'a str, &str, &Delivered<'a>)| {
         let offset = delivered.delivery.position.offset;
         let after_head = heads.get(&(message_group, delivered.receive_id)).is_some_and(|head| *head < offset);
-        let after_dead_letter = first_dead_letters.get(message_group).is_some_and(|first| *first < offset);
-        (after_head || after_dead_letter || !delivered.is_complete).then_some((id, delivered.receive_id))
+        let after_removed = first_removed.get(message_group).is_some_and(|first| *first < offset);
+        (after_head || after_removed || !delivered.is_complete).then_some((id, delivered.receive_id))
     };
     grouped_deliveries().filter_map(is_uncounted).collect()
 }
