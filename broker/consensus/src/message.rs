@@ -2,7 +2,8 @@
 
 use mainstay_record::{Batch, EntryId, Epoch, LogIndex};
 
-use crate::LogIntegrity;
+use crate::election::lease::round_start;
+use crate::{LogIntegrity, Moment};
 
 /// A message from one member to another. Messages may be lost, duplicated and reordered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +88,13 @@ pub struct AppendResponse {
     /// must send a snapshot.
     pub floor: bool,
     pub integrity: LogIntegrity,
+}
+
+impl AppendResponse {
+    /// When the leader of `epoch` made the message that this one answers, by its own clock. `None` if it has no round.
+    pub fn asked_at(&self) -> Option<Moment> {
+        round_start(self.round)
+    }
 }
 
 /// The leader of `epoch` transfers its leadership to the receiver, which has the whole log. The leader has released its

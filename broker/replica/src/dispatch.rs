@@ -22,7 +22,7 @@ impl Replica {
             Input::GiveBack(undelivered) => self.give_back(undelivered, now),
             Input::Query(query) => query(&self.state, self.stamp()),
             Input::Peer { from, vitals, message } => {
-                self.observe_peer_clock(from, vitals.clock, now);
+                self.observe_peer_clock(from, vitals.clock, &message, now);
                 self.update_peer_space(from, vitals.space);
                 self.retention.record_requested |= vitals.needs_record;
                 if let Message::AppendResponse(response) = &message {

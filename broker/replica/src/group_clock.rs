@@ -5,6 +5,7 @@
 
 use std::time::Instant;
 
+use mainstay_consensus::Message;
 use mainstay_messaging::ClockStep;
 use mainstay_record::{NodeId, Timestamp};
 use tracing::{info, warn};
@@ -36,11 +37,22 @@ impl Replica {
     }
 
     /// Takes note of the clock that another node has just reported. Only members count.
-    pub(super) fn observe_peer_clock(&mut self, from: NodeId, shown: Option<Timestamp>, now: Instant) {
+    pub(super) fn observe_peer_clock(
+        &mut self,
+        from: NodeId,
+        shown: Option<Timestamp>,
+        message: &Message,
+        now: Instant,
+    ) {
         if let Some(shown) = shown
             && self.view.membership.contains(from)
         {
-            self.log_clock.observe_member(from, shown, self.clock.moment(now).0);
+            let now = self.clock.moment(now).0;
+            let asked_at = match message {
+                Message::AppendResponse(response) if response.epoch == self.view.epoch => response.asked_at(),
+                _ => None,
+            };
+            self.log_clock.observe_member(from, shown, asked_at.map(|at| now.saturating_sub(at.0)), now);
         }
     }
 

@@ -2,18 +2,19 @@
 //!
 //! Each message between members contains the sender's clock. The message took an unknown time to arrive, so that clock
 //! may show a later time now. Of several readings, the one that implies the latest time had the shortest delay and is
-//! used. Readings expire after a few seconds, because a clock may have been set back.
+//! used. Readings expire after a few seconds, because a clock may have been set back. An answer also tells its round
+//! trip, so a slow network does not look like a clock that is behind.
 //!
 //! Invariant: the agreed time is ahead of the true time only if at least half of the active clocks are. One
 //! wrong clock of three has no effect. If two clocks disagree, the earlier one is used, because late delivery does less
-//! harm than early delivery. An error of less than half a second may go unnoticed.
+//! harm than early delivery. An error of less than half a second, or than the round trip, may go unnoticed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mainstay_record::{NodeId, Timestamp};
 
-/// Maximum delay of a message at which the receiver still trusts its own clock.
+/// The assumed delay of a message, unless its round trip was longer.
 const TRANSIT: Duration = Duration::from_millis(100);
 /// Two monotonic clocks may drift apart by one part in this many.
 const DRIFT: u32 = 16;
@@ -29,6 +30,8 @@ struct Reading {
     shown: Timestamp,
     /// When the message arrived, by the local monotonic clock.
     received_at: Duration,
+    /// The longest time that the message can have been under way, if that is known.
+    round_trip: Option<Duration>,
 }
 
 impl Reading {
@@ -39,7 +42,8 @@ impl Reading {
 
     fn latest(self, now: Duration) -> Timestamp {
         let passed = now.saturating_sub(self.received_at);
-        self.shown.plus_millis((passed + (passed / DRIFT).min(MAX_DRIFT) + TRANSIT).as_millis() as u64)
+        let transit = self.round_trip.unwrap_or_default().max(TRANSIT);
+        self.shown.plus_millis((passed + (passed / DRIFT).min(MAX_DRIFT) + transit).as_millis() as u64)
     }
 }
 
@@ -64,8 +68,11 @@ impl MemberClock {
         self.received_at = now;
         if now.saturating_sub(self.began) >= PERIOD {
             (self.before, self.recent, self.began) = (self.recent, reading, now);
-        } else if reading.shown >= self.recent.earliest(now) {
-            self.recent = reading;
+        } else {
+            // The best reading was under way no longer than any other.
+            let round_trip = self.recent.round_trip.into_iter().chain(reading.round_trip).min();
+            let best = if reading.shown >= self.recent.earliest(now) { reading } else { self.recent };
+            self.recent = Reading { round_trip, ..best };
         }
     }
 
@@ -84,8 +91,14 @@ pub(super) struct MemberClocks(BTreeMap<NodeId, MemberClock>);
 
 impl MemberClocks {
     /// Processes a clock reading in a message from another member.
-    pub(super) fn observe(&mut self, from: NodeId, shown: Timestamp, now: Duration) {
-        let reading = Reading { shown, received_at: now };
+    pub(super) fn observe(
+        &mut self,
+        from: NodeId,
+        shown: Timestamp,
+        round_trip: Option<Duration>,
+        now: Duration,
+    ) {
+        let reading = Reading { shown, received_at: now, round_trip };
         self.0.entry(from).or_insert(MemberClock::new(reading)).observe(reading);
     }
 
@@ -135,7 +148,7 @@ mod tests {
     fn members(shown: &[u64]) -> MemberClocks {
         let mut members = MemberClocks::default();
         for (node, shown) in (1..).zip(shown) {
-            members.observe(NodeId::new(node).unwrap(), Timestamp(*shown), at(0));
+            members.observe(NodeId::new(node).unwrap(), Timestamp(*shown), None, at(0));
         }
         members
     }
@@ -176,16 +189,36 @@ mod tests {
     fn a_delayed_message_does_not_look_like_a_clock_that_is_behind() {
         let mut members = members(&[HOUR, HOUR]);
         for node in [1, 2] {
-            members.observe(NodeId::new(node).unwrap(), Timestamp(HOUR - 3_000), at(500));
+            members.observe(NodeId::new(node).unwrap(), Timestamp(HOUR - 3_000), None, at(500));
         }
         assert_eq!(members.agreed(Timestamp(HOUR + 500), at(500)), Timestamp(HOUR + 500));
         // Two full periods confirm that the clocks are behind.
         for passed in [4_000, 7_000] {
             for node in [1, 2] {
-                members.observe(NodeId::new(node).unwrap(), Timestamp(HOUR + passed - 3_500), at(passed));
+                members.observe(
+                    NodeId::new(node).unwrap(),
+                    Timestamp(HOUR + passed - 3_500),
+                    None,
+                    at(passed),
+                );
             }
         }
         assert_eq!(members.agreed(Timestamp(HOUR + 7_000), at(7_000)), Timestamp(HOUR + 3_500));
+    }
+
+    #[test]
+    fn a_slow_network_does_not_hold_the_clock_back_but_hides_no_larger_error() {
+        let mut members = members(&[HOUR]);
+        for passed in (2_000..20_000).step_by(100) {
+            members.observe(
+                NodeId::new(1).unwrap(),
+                Timestamp(HOUR + passed - 2_000),
+                Some(at(2_050)),
+                at(passed),
+            );
+            assert_eq!(members.agreed(Timestamp(HOUR + passed), at(passed)), Timestamp(HOUR + passed));
+            assert!(members.agreed(Timestamp(HOUR + passed + 2_600), at(passed)) <= Timestamp(HOUR + passed));
+        }
     }
 
     #[test]
@@ -194,14 +227,14 @@ mod tests {
         let node = NodeId::new(1).unwrap();
         for late in [900, 3_000] {
             let mut members = members.clone();
-            members.observe(node, Timestamp(HOUR + 20_000 - late), at(20_000));
+            members.observe(node, Timestamp(HOUR + 20_000 - late), None, at(20_000));
             assert_eq!(members.agreed(Timestamp(HOUR + 20_000), at(20_000)), Timestamp(HOUR + 20_000));
-            members.observe(node, Timestamp(HOUR + 20_010), at(20_013));
+            members.observe(node, Timestamp(HOUR + 20_010), None, at(20_013));
             assert_eq!(members.agreed(Timestamp(HOUR + 20_013), at(20_013)), Timestamp(HOUR + 20_013));
         }
         // The clock was set back.
         for passed in (20_000..25_500).step_by(50) {
-            members.observe(node, Timestamp(HOUR + passed - 3_000), at(passed));
+            members.observe(node, Timestamp(HOUR + passed - 3_000), None, at(passed));
         }
         assert_eq!(members.agreed(Timestamp(HOUR + 25_500), at(25_500)), Timestamp(HOUR + 22_496));
     }
@@ -212,7 +245,7 @@ mod tests {
         let node = NodeId::new(2).unwrap();
         for minutes in 1..2_000 {
             let passed = minutes * 60_000;
-            members.observe(node, Timestamp(HOUR + passed), at(passed));
+            members.observe(node, Timestamp(HOUR + passed), None, at(passed));
             for wrong in [60_000, HOUR] {
                 let agreed = members.agreed(Timestamp(HOUR + passed + wrong), at(passed));
                 assert_eq!(agreed, Timestamp(HOUR + passed), "after {minutes} minutes");
@@ -226,7 +259,7 @@ mod tests {
         for silence in [1_000, 10_000, 70_000, 600_000, HOUR] {
             let mut members = members(&[HOUR, HOUR]);
             for node in [1, 2] {
-                members.observe(NodeId::new(node).unwrap(), Timestamp(HOUR + silence), at(silence));
+                members.observe(NodeId::new(node).unwrap(), Timestamp(HOUR + silence), None, at(silence));
             }
             let agreed = members.agreed(Timestamp(HOUR + silence + 501), at(silence));
             assert_eq!(agreed, Timestamp(HOUR + silence), "silence of {silence} ms");

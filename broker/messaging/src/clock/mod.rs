@@ -72,9 +72,15 @@ impl LogClock {
         self.step_filter.earliest(wall, now)
     }
 
-    /// Processes a clock reading in a message from another member.
-    pub fn observe_member(&mut self, from: NodeId, shown: Timestamp, now: Duration) {
-        self.members.observe(from, shown, now);
+    /// Processes a clock reading in a message from another member. `round_trip` is known for answers.
+    pub fn observe_member(
+        &mut self,
+        from: NodeId,
+        shown: Timestamp,
+        round_trip: Option<Duration>,
+        now: Duration,
+    ) {
+        self.members.observe(from, shown, round_trip, now);
         self.silence = None;
     }
 
@@ -202,7 +208,7 @@ mod tests {
         clock.observe(wrong, at(1_000));
         // The local monotonic clock is slightly ahead of the other members' clocks.
         for node in [1, 2] {
-            clock.observe_member(NodeId::new(node).unwrap(), Timestamp(1_020_950), at(21_000));
+            clock.observe_member(NodeId::new(node).unwrap(), Timestamp(1_020_950), None, at(21_000));
         }
         assert_eq!(clock.now(wrong, at(21_000)), Timestamp(1_020_950));
         assert!(clock.reported(wrong, at(21_000)) <= Timestamp(1_020_950), "sent to other members");
@@ -213,7 +219,7 @@ mod tests {
         let wrong = |passed: u64| Timestamp(9_000_000 + passed);
         let mut clock = LogClock::new(Timestamp(0), wrong(0), at(0));
         for node in [1, 2] {
-            clock.observe_member(NodeId::new(node).unwrap(), Timestamp(1_000_000), at(10));
+            clock.observe_member(NodeId::new(node).unwrap(), Timestamp(1_000_000), None, at(10));
         }
         assert_eq!(clock.reported(wrong(10), at(10)), wrong(10), "sent to other members");
         assert_eq!(clock.minimum(at(10)), Timestamp(5), "without the clocks of other members");

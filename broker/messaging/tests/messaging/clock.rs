@@ -60,7 +60,7 @@ proptest! {
             for from in 0..MEMBERS {
                 let shown = clocks[from].reported(wall(from, wrong, now), at(now));
                 for to in (0..MEMBERS).filter(|to| *to != from) {
-                    clocks[to].observe_member(node(from), shown, at(now + round.delays[from]));
+                    clocks[to].observe_member(node(from), shown, None, at(now + round.delays[from]));
                 }
             }
             let then = now + ROUND - 1;
