@@ -58,6 +58,8 @@ fn fetch_rocketmq(directory: &Path) -> Result<PathBuf> {
 fn with_loopback_only(program: &Path) -> Command {
     let mut command = Command::new("unshare");
     let script = r#"PATH="$PATH:/usr/sbin:/sbin" ip link set lo up && exec "$@""#;
-    command.args(["--map-root-user", "--net", "sh", "-c", script, "sh"]).arg(program);
+    // In a user namespace, root could not sample the kernel.
+    command.args(mainstay_clusters::require_root().is_err().then_some("--map-root-user"));
+    command.args(["--net", "sh", "-c", script, "sh"]).arg(program);
     command
 }

@@ -40,6 +40,10 @@ impl Server {
         Self { address: address.to_owned(), processes: processes.into_iter().filter_map(Child::id).collect() }
     }
 
+    pub(crate) fn processes(&self) -> &[u32] {
+        &self.processes
+    }
+
     pub(crate) async fn measure(
         &self,
         workload: &Workload,
@@ -98,7 +102,7 @@ fn parse_ticks(text: &str) -> anyhow::Result<Duration> {
 }
 
 /// Waits until the disk and the processors have finished the work that the last measurement has left.
-async fn settle() -> anyhow::Result<()> {
+pub(crate) async fn settle() -> anyhow::Result<()> {
     tokio::task::spawn_blocking(rustix::fs::sync).await?;
     let busy = || -> anyhow::Result<Duration> {
         let stat = std::fs::read_to_string("/proc/stat")?;

@@ -3,6 +3,7 @@
 //! Both run all the time, and take turns in every round. RocketMQ is warmed up first, because its Java code needs a
 //! minute of load to reach its speed.
 
+mod profile;
 mod rocketmq;
 
 use std::path::{Path, PathBuf};
@@ -33,6 +34,9 @@ pub(crate) struct Versus {
     seconds: u64,
     #[arg(long, default_value_t = 5)]
     rounds: usize,
+    /// After the rounds, show where Mainstay spends its processor time. Needs `perf` and root.
+    #[arg(long)]
+    profile: bool,
 }
 
 /// A comparison in progress.
@@ -45,12 +49,22 @@ struct Run<'a> {
     with_ceilings: Comparison,
     /// Calls that Mainstay and RocketMQ have refused. They do not count as work.
     refusals: [usize; 2],
+    profiles: Vec<String>,
 }
 
 pub(crate) async fn measure(program: &Path, directory: &Path, options: &Versus) -> anyhow::Result<()> {
     let (usual, with_peer, with_ceilings) =
         (Workload::usual(options.seconds), Default::default(), Default::default());
-    let mut run = Run { program, directory, options, usual, with_peer, with_ceilings, refusals: [0; 2] };
+    let mut run = Run {
+        program,
+        directory,
+        options,
+        usual,
+        with_peer,
+        with_ceilings,
+        refusals: [0; 2],
+        profiles: Vec::new(),
+    };
     run.with_flush(Flush::Async).await?;
     run.with_flush(Flush::Sync).await?;
     println!(
@@ -63,6 +77,7 @@ pub(crate) async fn measure(program: &Path, directory: &Path, options: &Versus) 
     println!("{}", run.with_peer.render(["Mainstay", "RocketMQ"]));
     println!("{}", run.with_ceilings.render(["Mainstay", "reference"]));
     println!("Refused calls: Mainstay {}, RocketMQ {}", run.refusals[0], run.refusals[1]);
+    run.profiles.iter().for_each(|profile| println!("\n{profile}"));
     Ok(())
 }
 
@@ -91,7 +106,27 @@ impl Run<'_> {
                 }
             }
         }
+        if self.options.profile {
+            self.profile(&servers[0], &consumers[0], flush).await?;
+        }
         eprintln!("flush {flush:?}: Mainstay has {} MiB resident", ours.resident_kib()? >> 10);
+        Ok(())
+    }
+
+    async fn profile(&mut self, ours: &Server, consumer: &Consumer, flush: Flush) -> anyhow::Result<()> {
+        let (usual, directory) = (&self.usual, self.directory);
+        let mut add = |what, text| self.profiles.push(format!("Percent of {what}, flush {flush:?}: {text}"));
+        let mut sends = vec![
+            ("sends", usual.clone()),
+            ("one send at a time", Workload { in_flight: 1, ..usual.clone() }),
+        ];
+        if flush == Flush::Async {
+            add("receives", profile::describe(ours, usual, consumer.operation(), directory).await?);
+            sends.push(("16 in each send", Workload { batch: 16, ..usual.clone() }));
+        }
+        for (what, workload) in sends {
+            add(what, profile::describe(ours, &workload, Sending::new(&workload), directory).await?);
+        }
         Ok(())
     }
 
@@ -183,9 +218,14 @@ impl Run<'_> {
             Goal::None,
             both.map(|one| one.processor),
         );
-        let both = self.send_to_both(servers, &Workload { batch: 16, ..self.usual.clone() }).await?;
+        let batches = Workload { batch: 16, ..self.usual.clone() };
+        let both = self.send_to_both(servers, &batches).await?;
         self.with_peer.add("messages a second, 16 in each send", Goal::AtLeast(3.0), rates(both));
         self.add_costs("sent 16 at a time", both);
+        let echoed =
+            start_ceiling(Stack::H2).await?.server().measure(&batches, Sending::new(&batches)).await?;
+        let title = "messages a second, 16 in each send : bare HTTP/2 echo";
+        self.with_ceilings.add(title, Goal::None, rates([both[0], echoed]));
         let writing = tokio::task::block_in_place(|| disk::append_cost(self.directory))?;
         let title = "processor seconds for a million, sent 16 at a time : writing their bodies to a file";
         self.with_ceilings.add(title, Goal::None, [both[0].processor, writing]);
