@@ -191,11 +191,7 @@ impl Batch {
 
     /// The record at `slot`, if there is one.
     pub fn record(&self, slot: u32) -> Option<Bytes> {
-        let mut records = self.records();
-        for _ in 0..slot {
-            records.skip_one()?;
-        }
-        records.next()
+        self.records().nth(slot as usize)
     }
 
     fn records_fill(&self) -> bool {
@@ -232,6 +228,13 @@ impl Iterator for Records {
     fn next(&mut self) -> Option<Bytes> {
         let range = self.skip_one()?;
         Some(self.bytes.slice(range))
+    }
+
+    fn nth(&mut self, skipped: usize) -> Option<Bytes> {
+        for _ in 0..skipped {
+            self.skip_one()?;
+        }
+        self.next()
     }
 }
 

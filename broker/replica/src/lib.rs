@@ -51,7 +51,7 @@ pub use snapshot_transfer::{
     TransferStep,
 };
 pub use startup::{JoiningReplica, ReadHandle, StartError, open};
-pub use stored_message::{StoredMessage, detach_body, read_message};
+pub use stored_message::{StoredMessage, detach_body, read_message, read_messages};
 pub use view::{GroupView, Leader, Status};
 
 /// Most bytes of records in one batch. The commands of one proposal always share a batch.

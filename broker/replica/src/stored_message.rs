@@ -28,8 +28,28 @@ pub fn detach_body(mut stored: StoredMessage, batch: &Batch) -> StoredMessage {
 
 /// Decodes the message in `record` of the batch.
 pub fn read_message(batch: &Batch, record: RecordId) -> Result<StoredMessage, LoadError> {
-    let bytes = batch.record(record.slot).ok_or(LoadError::Missing(record))?;
-    match Command::decode(&bytes) {
+    decode(batch, record, batch.record(record.slot))
+}
+
+/// Decodes the messages in several records of one batch. Ascending slots need only one pass through the batch.
+pub fn read_messages(
+    batch: &Batch,
+    wanted: &[RecordId],
+) -> impl Iterator<Item = Result<StoredMessage, LoadError>> {
+    let (mut records, mut next_slot) = (batch.records(), 0);
+    wanted.iter().map(move |record| {
+        let slot = record.slot as usize;
+        if slot < next_slot {
+            (records, next_slot) = (batch.records(), 0);
+        }
+        let bytes = records.nth(slot - next_slot);
+        next_slot = slot + 1;
+        decode(batch, *record, bytes)
+    })
+}
+
+fn decode(batch: &Batch, record: RecordId, bytes: Option<Bytes>) -> Result<StoredMessage, LoadError> {
+    match Command::decode(&bytes.ok_or(LoadError::Missing(record))?) {
         Ok(Command::Publish(publish)) => {
             Ok(StoredMessage { publish, first: record, stored_at: batch.header().timestamp })
         }
@@ -72,6 +92,19 @@ mod tests {
         let record = RecordId { index: batch.index(), slot };
         let body = detach_body(read_message(batch, record).unwrap(), batch).publish.body;
         batch.bytes().as_ptr_range().contains(&body.as_ptr())
+    }
+
+    #[test]
+    fn several_messages_are_read_in_any_order() {
+        let mut builder = BatchBuilder::default();
+        for number in 0..5 {
+            builder.push_with(|out| publish(vec![number]).encode(out));
+        }
+        let batch = builder.seal(BatchKind::Data, GroupId(0), EntryId::ZERO, LogPosition(0), Timestamp(0));
+        let wanted = [1, 3, 3, 0, 9, 10, 4].map(|slot| RecordId { index: batch.index(), slot });
+        let bodies: Vec<_> =
+            read_messages(&batch, &wanted).map(|read| Some(read.ok()?.publish.body[0])).collect();
+        assert_eq!(bodies, [Some(1), Some(3), Some(3), Some(0), None, None, Some(4)]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use mainstay_messaging::{
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 use mainstay_replica::{
     GroupView, HeldPull, Input, Inputs, LoadError, MAX_BATCH_RECORD_BYTES, Poll, PropertyFilter, Proposal,
-    ProposeError, ReceiveError, Seen, StoredMessage, Undelivered, detach_body, read_message,
+    ProposeError, ReceiveError, Seen, StoredMessage, Undelivered, detach_body, read_message, read_messages,
 };
 use mainstay_storage::Log;
 use tokio::sync::{oneshot, watch};
@@ -201,17 +201,20 @@ impl GroupHandle {
             let run = records[loaded.len()..].iter().take_while(|record| record.index == next.index).count();
             let batches = Batches::read(&self.shared.batches, &[*next], &records[loaded.len()..]).await;
             self.report_unreadable(&batches);
-            for record in &records[loaded.len()..][..run] {
-                let mut stored =
-                    batches.of(*record).and_then(|batch| Ok((read_message(batch, *record)?, batch)));
-                let length = stored.as_mut().map_or(0, |(StoredMessage { publish, .. }, _)| {
-                    adapt(publish) + unusual_field_bytes(publish)
-                });
+            let run = &records[loaded.len()..][..run];
+            let Ok(batch) = batches.of(*next) else {
+                loaded.extend(run.iter().filter_map(|record| batches.of(*record).err().map(Err)));
+                continue;
+            };
+            for mut stored in read_messages(batch, run) {
+                let length = stored
+                    .as_mut()
+                    .map_or(0, |StoredMessage { publish, .. }| adapt(publish) + unusual_field_bytes(publish));
                 if length > largest {
                     return loaded;
                 }
                 size += length;
-                loaded.push(stored.map(|(stored, batch)| detach_body(stored, batch)));
+                loaded.push(stored.map(|stored| detach_body(stored, batch)));
                 if size >= bytes {
                     break;
                 }
