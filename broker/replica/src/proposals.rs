@@ -14,8 +14,9 @@ use super::error::ProposeError;
 use super::input::Proposal;
 use super::polls::WaitingPoll;
 
-/// No further proposal joins a batch that has reached this size.
-const FULL_BATCH_BYTES: usize = 4 << 20;
+/// No further proposal joins a batch that has reached this size. A batch of this size is still in the processor's cache
+/// when the log writes it.
+const FULL_BATCH_BYTES: usize = 128 << 10;
 
 /// A batch may have this size even if the disk is nearly full.
 const MIN_BATCH_ROOM: usize = 64 << 10;
@@ -171,6 +172,15 @@ impl Proposals {
 
     pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Whether the next batch would gain nothing by waiting for more proposals.
+    pub(crate) fn has_full_batch(&self) -> bool {
+        let mut bytes = 0;
+        self.waiting.iter().any(|waiter| {
+            bytes += waiter.bytes();
+            bytes >= FULL_BATCH_BYTES
+        })
     }
 
     /// Whether no proposal waits, neither for a batch nor for an outcome.

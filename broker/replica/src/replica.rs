@@ -32,9 +32,11 @@ use super::usage::Usage;
 const MAX_SLEEP: Duration = Duration::from_millis(500);
 /// How often pending requests are checked for timeouts.
 const TIMEOUT_CHECK: Duration = Duration::from_millis(20);
-/// How many batches may be on their way to this replica's disk. Proposals that arrive meanwhile share the next batch,
-/// which costs less than many small batches.
+/// With so many batches on their way to this replica's disk, proposals wait for a full batch. One large batch costs less
+/// than many small ones.
 const MAX_UNPERSISTED_BATCHES: u64 = 4;
+/// The leader queues full batches for the disk up to so many bytes. They share one fdatasync.
+const MAX_QUEUED_BYTES: u64 = 16 << 20;
 
 /// Time between two warnings that the same consumer group is blocked by unacknowledged messages.
 const BLOCKED_WARNING: Duration = Duration::from_secs(60);
@@ -244,7 +246,7 @@ impl Replica {
         while self.view.quorum_reachable
             && self.stepping_down.is_none()
             && (self.proposals.has_waiting() || self.must_raise_version)
-            && self.unpersisted() < MAX_UNPERSISTED_BATCHES
+            && self.log_takes_batch(now)
         {
             let Some(id) = self.core.next_entry() else { return };
             self.raise_version(now);
@@ -262,6 +264,11 @@ impl Replica {
             self.proposals.proposed(id, waiters, self.ack_timeouts);
             self.process_event(Event::Propose { batch }, now);
         }
+    }
+
+    fn log_takes_batch(&self, now: Instant) -> bool {
+        self.unpersisted() < MAX_UNPERSISTED_BATCHES
+            || (self.proposals.has_full_batch() && self.log.metrics_at(now).queued_bytes < MAX_QUEUED_BYTES)
     }
 
     /// Number of batches that this leader has proposed and not persisted.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_broker::host::{ProposeError, Role};
+use mainstay_messaging::{Command, Publish};
 use mainstay_storage::{FileSystem, MemFileSystem, Operation, Unsynced};
 
 use crate::support;
@@ -94,6 +95,28 @@ async fn a_hanging_disk_is_distinguished_from_slow_replicas() {
     let held = bodies(&group.handle(0)).await;
     assert_eq!(held.first().map(String::as_str), Some("slow"), "delayed, not lost");
     assert_eq!(held.last().map(String::as_str), Some("fast"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_batches_wait_for_a_hanging_disk_up_to_a_bound_in_bytes() {
+    let stall = Stall::default();
+    let plan = Plan { flush: "type = \"sync\"\ntimeout = \"1s\"", ..Plan::single() };
+    let mut group = Group::prepare(plan).await;
+    group.start_stalling(0, &stall).await;
+    group.leader().await;
+    let handle = group.handle(0);
+    prepare_topic(&handle).await;
+    stall.set(true);
+    let first = handle.propose(publish("orders", "first"), soon()).await;
+    assert!(matches!(first, Err(ProposeError::FlushTimeout)), "{first:?}");
+    let mebibyte = |number: u32| {
+        let Command::Publish(small) = publish("orders", &number.to_string()) else { unreachable!() };
+        handle.propose(Command::Publish(Publish { body: vec![0; 1 << 20].into(), ..small }), soon())
+    };
+    let answers = futures::future::join_all((0..20).map(mebibyte)).await;
+    stall.set(false);
+    let queued = answers.iter().filter(|answer| matches!(answer, Err(ProposeError::FlushTimeout))).count();
+    assert_eq!(queued, 16, "{answers:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
