@@ -24,13 +24,7 @@ pub(super) type Uncounted<'a> = BTreeSet<(&'a str, ReceiveId)>;
 /// may have just become a dead letter or expired.
 pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options: &Options) -> Uncounted<'a> {
     let mut heads: BTreeMap<(&str, ReceiveId), u64> = BTreeMap::new();
-    let mut first_removed: BTreeMap<&str, u64> = BTreeMap::new();
-    let may_have_expired = |copy: &&StoredCopy<'a>| {
-        !copy.is_acknowledged()
-            && view.sends.get(copy.id).is_some_and(|sent| options.may_be_expired(sent.send))
-    };
-    let expired: BTreeSet<&str> =
-        group.copies().iter().filter(may_have_expired).map(|copy| copy.id).collect();
+    let mut first_dead_letters: BTreeMap<&str, u64> = BTreeMap::new();
     let grouped_deliveries = || {
         group.deliveries.iter().filter_map(|delivered| {
             let id = delivered.delivery.id.as_deref()?;
@@ -41,23 +35,41 @@ pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options
         let offset = delivered.delivery.position.offset;
         let head = heads.entry((message_group, delivered.receive_id)).or_insert(offset);
         *head = (*head).min(offset);
-        if group.is_dead_letter(id) || expired.contains(id) {
-            let lowest = first_removed.entry(message_group).or_insert(offset);
+        if group.is_dead_letter(id) {
+            let lowest = first_dead_letters.entry(message_group).or_insert(offset);
             *lowest = (*lowest).min(offset);
         }
     }
     let unseen = group.dead_letters.iter().flat_map(|dead_letters| dead_letters.by_id.keys());
     let seen: BTreeSet<&str> = grouped_deliveries().map(|(id, ..)| id).collect();
     for message_group in unseen.filter(|id| !seen.contains(*id)).filter_map(|id| message_group_of(view, id)) {
-        first_removed.insert(message_group, 0);
+        first_dead_letters.insert(message_group, 0);
     }
     let is_uncounted = |(id, message_group, delivered): (&'a str, &str, &Delivered<'a>)| {
         let offset = delivered.delivery.position.offset;
         let after_head = heads.get(&(message_group, delivered.receive_id)).is_some_and(|head| *head < offset);
-        let after_removed = first_removed.get(message_group).is_some_and(|first| *first < offset);
-        (after_head || after_removed || !delivered.is_complete).then_some((id, delivered.receive_id))
+        let after_dead_letter = first_dead_letters.get(message_group).is_some_and(|first| *first < offset);
+        (after_head || after_dead_letter || !delivered.is_complete).then_some((id, delivered.receive_id))
     };
-    grouped_deliveries().filter_map(is_uncounted).collect()
+    grouped_deliveries().filter_map(is_uncounted).chain(after_expiry(view, group, options)).collect()
+}
+
+/// For each message that expired unacknowledged, the next delivery of its message group.
+fn after_expiry<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options: &Options) -> Uncounted<'a> {
+    let next_delivery = |copy: &StoredCopy<'a>| {
+        view.sends
+            .get(copy.id)
+            .filter(|sent| options.may_be_expired(sent.send) && !copy.is_acknowledged())?;
+        let message_group = message_group_of(view, copy.id)?;
+        let last = copy.deliveries.iter().map(|delivered| delivered.delivery.at).max()?;
+        let later = group.deliveries.iter().filter(|delivered| delivered.delivery.at > last);
+        later
+            .filter_map(|delivered| Some((delivered.delivery.id.as_deref()?, delivered)))
+            .filter(|(id, _)| message_group_of(view, id) == Some(message_group))
+            .min_by_key(|(_, delivered)| (delivered.delivery.at, delivered.delivery.position.offset))
+            .map(|(id, delivered)| (id, delivered.receive_id))
+    };
+    group.copies().iter().filter_map(next_delivery).collect()
 }
 
 pub(super) fn message_group_of<'a>(view: &TopicView<'a>, id: &str) -> Option<&'a str> {
