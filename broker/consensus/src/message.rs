@@ -91,7 +91,7 @@ pub struct AppendResponse {
 }
 
 impl AppendResponse {
-    /// When the leader of `epoch` made the message that this one answers, by its own clock. `None` if it has no round.
+    /// When the leader of `epoch` made the message that this one answers, by its own clock. `None` for round zero.
     pub fn asked_at(&self) -> Option<Moment> {
         round_start(self.round)
     }

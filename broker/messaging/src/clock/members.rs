@@ -2,7 +2,7 @@
 //!
 //! Each message between members contains the sender's clock. The message took an unknown time to arrive, so that clock
 //! may show a later time now. Of several readings, the one that implies the latest time had the shortest delay and is
-//! used. Readings expire after a few seconds, because a clock may have been set back. An answer also tells its round
+//! used. Readings expire after a few seconds, because a clock may have been set back. An answer also reveals its round
 //! trip, so a slow network does not look like a clock that is behind.
 //!
 //! Invariant: the agreed time is ahead of the true time only if at least half of the active clocks are. One
@@ -30,7 +30,7 @@ struct Reading {
     shown: Timestamp,
     /// When the message arrived, by the local monotonic clock.
     received_at: Duration,
-    /// The longest time that the message can have been under way, if that is known.
+    /// The longest time that the message can have been in transit, if that is known.
     round_trip: Option<Duration>,
 }
 
@@ -69,7 +69,7 @@ impl MemberClock {
         if now.saturating_sub(self.began) >= PERIOD {
             (self.before, self.recent, self.began) = (self.recent, reading, now);
         } else {
-            // The best reading was under way no longer than any other.
+            // The best reading was in transit no longer than any other.
             let round_trip = self.recent.round_trip.into_iter().chain(reading.round_trip).min();
             let best = if reading.shown >= self.recent.earliest(now) { reading } else { self.recent };
             self.recent = Reading { round_trip, ..best };
