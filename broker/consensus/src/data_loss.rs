@@ -117,9 +117,9 @@ impl Core {
     }
 
     /// A catching-up leader was elected by all members, so it has everything that is left. It counts again once it has
-    /// committed a batch of its own epoch.
+    /// committed and persisted a batch of its own epoch.
     pub(crate) fn update_leader_integrity(&mut self, first: LogIndex, out: &mut Vec<Action>) {
-        if !self.integrity.caught_up && self.commit >= first {
+        if !self.integrity.caught_up && self.commit.min(self.log.persisted()) >= first {
             self.mark_caught_up(out);
         }
     }

@@ -180,12 +180,12 @@ impl Core {
         }
         let own_epoch = self.log.entry(index).is_some_and(|entry| entry.epoch == leader.epoch);
         let own_epoch = own_epoch || planted(Fault::CommitOldEpoch);
+        let first = leader.first;
         if index > self.commit && own_epoch {
-            let first = leader.first;
             self.commit = index;
             out.push(Action::Commit { through: index });
-            self.update_leader_integrity(first, out);
         }
+        self.update_leader_integrity(first, out);
     }
 
     pub(crate) fn leader_tick(&mut self, now: Moment, out: &mut Vec<Action>) {
