@@ -20,7 +20,8 @@ use marker::{open_log, remove_snapshots, write_marker};
 
 use crate::membership::until_members_are;
 use crate::support::{
-    Group, Plan, TIMEOUT, bodies, large, lead, prepare_topic, publish, random, receive, send, soon, until,
+    Group, Plan, Stall, TIMEOUT, bodies, large, lead, prepare_topic, publish, random, receive, send, soon,
+    until,
 };
 
 /// Settings with which the log is truncated soon.
@@ -209,12 +210,18 @@ async fn the_next_leader_sends_the_snapshot_when_the_first_one_dies() {
     let (mut group, leader, behind) =
         group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
     let held = bodies(&group.handle(leader)).await;
-    group.start_node(behind).await;
+    // The follower's disk hangs, so that the transfer cannot end before the test has seen it.
+    let stall = Stall::default();
+    group.network.isolate(behind).await;
+    group.start_stalling(behind, &stall).await;
+    stall.set(true);
+    group.network.heal(behind);
     until("the transfer starts", async || {
         group.view(behind).problem.contains("receives log and snapshot").then_some(())
     })
     .await;
     group.kill(leader);
+    stall.set(false);
     group.start_node(leader).await;
     let next = group.leader().await;
     until_caught_up(&group, behind, next).await;
