@@ -57,7 +57,7 @@ impl Health {
         hung.map(|busy| format!("the log's writer has been waiting for the disk for {} s", busy.as_secs()))
     }
 
-    fn readiness_problem(&self, now: Instant) -> Option<String> {
+    fn readiness_problem(&self) -> Option<String> {
         if self.stopping.load(Ordering::Relaxed) {
             return Some("shutting down".to_owned());
         }
@@ -70,10 +70,10 @@ impl Health {
             return Some("not a voter of its group".to_owned());
         }
         let mut last_followed = self.last_followed.lock();
-        let awaits_leader = last_followed.is_some_and(|at| now.duration_since(at) < FAILOVER_GRACE);
+        let awaits_leader = last_followed.is_some_and(|at| at.elapsed() < FAILOVER_GRACE);
         match &view.leader {
             Some(leader) if self.outbox.is_connected(leader.node) => {
-                *last_followed = Some(now);
+                *last_followed = Some(Instant::now());
                 None
             }
             _ if awaits_leader && view.problem.is_empty() => None,
@@ -111,7 +111,7 @@ async fn livez(State(health): State<Health>) -> Response {
 }
 
 async fn readyz(State(health): State<Health>) -> Response {
-    probe_response(health.readiness_problem(Instant::now()))
+    probe_response(health.readiness_problem())
 }
 
 async fn metrics(State(health): State<Health>) -> Response {

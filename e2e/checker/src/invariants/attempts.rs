@@ -17,12 +17,12 @@ pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
     for (name, group) in view.groups.iter().filter(|(_, group)| !group.is_classic()) {
         let mut redeliveries = 0;
         let mut violations = Vec::new();
+        let copies = group.copies();
         let uncounted = if group.is_ordered {
-            message_groups::uncounted(view, group, options)
+            message_groups::uncounted(view, group, &copies, options)
         } else {
             Uncounted::default()
         };
-        let copies = group.copies();
         let redelivery = FifoRedelivery::new(view, group, &copies);
         for copy in &copies {
             redeliveries += copy.deliveries.len().saturating_sub(1) as u64;

@@ -22,7 +22,12 @@ pub(super) type Uncounted<'a> = BTreeSet<(&'a str, ReceiveId)>;
 /// The broker counts an attempt only for the first message of a message group in each receive. The result has the
 /// deliveries of all other messages, and those where the first message is not known: it may have been unreadable, or
 /// may have just become a dead letter or expired.
-pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options: &Options) -> Uncounted<'a> {
+pub(super) fn uncounted<'a>(
+    view: &TopicView<'a>,
+    group: &GroupView<'a>,
+    copies: &[StoredCopy<'a>],
+    options: &Options,
+) -> Uncounted<'a> {
     let mut heads: BTreeMap<(&str, ReceiveId), u64> = BTreeMap::new();
     let mut first_dead_letters: BTreeMap<&str, u64> = BTreeMap::new();
     let grouped_deliveries = || {
@@ -51,11 +56,16 @@ pub(super) fn uncounted<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options
         let after_dead_letter = first_dead_letters.get(message_group).is_some_and(|first| *first < offset);
         (after_head || after_dead_letter || !delivered.is_complete).then_some((id, delivered.receive_id))
     };
-    grouped_deliveries().filter_map(is_uncounted).chain(after_expiry(view, group, options)).collect()
+    grouped_deliveries().filter_map(is_uncounted).chain(after_expiry(view, group, copies, options)).collect()
 }
 
 /// For each message that expired unacknowledged, the next delivery of its message group.
-fn after_expiry<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options: &Options) -> Uncounted<'a> {
+fn after_expiry<'a>(
+    view: &TopicView<'a>,
+    group: &GroupView<'a>,
+    copies: &[StoredCopy<'a>],
+    options: &Options,
+) -> Uncounted<'a> {
     let next_delivery = |copy: &StoredCopy<'a>| {
         view.sends
             .get(copy.id)
@@ -69,7 +79,7 @@ fn after_expiry<'a>(view: &TopicView<'a>, group: &GroupView<'a>, options: &Optio
             .min_by_key(|(_, delivered)| (delivered.delivery.at, delivered.delivery.position.offset))
             .map(|(id, delivered)| (id, delivered.receive_id))
     };
-    group.copies().iter().filter_map(next_delivery).collect()
+    copies.iter().filter_map(next_delivery).collect()
 }
 
 pub(super) fn message_group_of<'a>(view: &TopicView<'a>, id: &str) -> Option<&'a str> {
