@@ -184,12 +184,12 @@ impl<'a> Fingerprint<'a> {
         self.word(moment.since(self.now).as_nanos() as u64)
     }
 
-    /// Something that counts for a whole lease from then on.
+    /// The time of an event that matters for a whole lease afterwards.
     pub(crate) fn heard(&mut self, at: Option<Moment>) -> &mut Self {
         self.until(at.map_or(Moment::default(), |at| at.plus(self.lease)))
     }
 
-    /// Something that counts for as long as a leader relies on a lease from then on.
+    /// The time of an event that matters for as long as a leader relies on a lease.
     pub(crate) fn lease_from(&mut self, from: Option<Moment>) -> &mut Self {
         self.until(from.map_or(Moment::default(), |from| from.plus(self.leader_lease)))
     }

@@ -32,7 +32,7 @@ impl FeatureLevel {
         self.0 >= 2
     }
 
-    /// Giving a message back takes back an attempt only if its delivery was counted as one.
+    /// Giving a message back lowers its attempt only if its delivery was counted as one.
     pub(crate) const fn tracks_uncounted_deliveries(self) -> bool {
         self.0 >= 2
     }

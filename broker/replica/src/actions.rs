@@ -139,7 +139,7 @@ impl Replica {
         Ok(None)
     }
 
-    /// Reads batches that this replica cannot go on without. After damage, its next start moves the corrupt suffix
+    /// Reads batches that this replica needs to continue. If they are damaged, its next start moves the corrupt suffix
     /// away instead of failing here again.
     pub(super) fn read(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Result<Vec<Batch>, String> {
         let read = self.try_read(from, through, bytes);

@@ -30,7 +30,7 @@ impl Replica {
     pub(super) fn update_peer_space(&mut self, from: NodeId, space: Space) {
         if self.peer_spaces.get(&from).copied().unwrap_or_default() != space {
             self.peer_spaces.insert(from, space);
-            // Learners are no members yet, but retention needs to know their space, too.
+            // Learners are not members yet, but retention needs to know their space, too.
             let is_peer = |node: NodeId| self.view.membership.contains(node) || self.peers.is_connected(node);
             self.peer_spaces.retain(|node, _| is_peer(*node));
             self.update_group_space();

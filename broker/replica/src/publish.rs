@@ -27,7 +27,7 @@ pub(super) struct Publisher {
 }
 
 impl Replica {
-    /// Takes over the core's current view and reacts to what has changed.
+    /// Copies the core's current view and reacts to its changes.
     pub(super) fn refresh_view(&mut self) {
         let view = self.core.view(self.clock.now());
         let before = std::mem::replace(&mut self.view, view);
@@ -79,7 +79,7 @@ impl Replica {
         let membership = &self.view.membership;
         info!(group = %self.identity.group, version = membership.version(), members = ?membership.members(),
             joint = membership.is_joint(), "membership changed");
-        // A learner has none again when the change that added it is truncated.
+        // A learner loses its membership if the change that added it is truncated.
         let known = membership.clone().non_empty();
         self.join_status.send_modify(|join_status| join_status.membership = known);
     }

@@ -1,4 +1,5 @@
-//! Records that a leader writes on its own account: the first metadata version of its epoch, and higher feature levels.
+//! Records that a leader writes without a client's request: the first metadata version of its epoch, and higher feature
+//! levels.
 //!
 //! A metadata version that was lost with the tail of a log must never be used again, since other broker groups may have
 //! seen it. So the first record of a leader's epoch raises the version above all earlier ones, even if there are no

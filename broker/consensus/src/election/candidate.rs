@@ -98,7 +98,7 @@ impl Campaign {
     }
 
     /// Whether a message from the leader of `epoch` ends the campaign. An ordered campaign goes on until it expires,
-    /// since a leader that is heard may itself hear nobody.
+    /// because a leader may still reach its followers while their answers are lost.
     pub(crate) fn yields_to(&self, epoch: Epoch) -> bool {
         match (self.cause, self.phase) {
             (Cause::Ordered { .. }, Phase::PreVote) => epoch >= self.epoch,
@@ -279,7 +279,7 @@ impl Core {
                 self.give_up(Problem::Overtaken { epoch, highest: self.highest }, now);
             }
             (cause, Phase::PreVote) => {
-                // A leader without a write quorum would be useless, so do not depose anybody for it.
+                // A leader without a write quorum would be useless, so do not depose the current leader for it.
                 let can_write =
                     |voters: &Voters| voters.count(answered) >= self.membership().copies_to_commit(voters);
                 let is_useful = !matches!(cause, Cause::LeaderSilent { .. })

@@ -32,7 +32,8 @@ impl Core {
         if self.in_charge(now) {
             return Err(StepError::AlreadyLeads { epoch: self.epoch() });
         }
-        // While the mode changes, another leader may commit what this node lacks, and Async does not excuse that yet.
+        // While the mode changes, another leader may commit entries that this node lacks. Only mode Async allows their
+        // loss, so a forced promotion is refused until the change is complete.
         let may_be_forced = self.membership().mode() == Mode::Async
             || planted(Fault::PromoteDuringChange) && self.membership().can_lose_commits();
         if matches!(order, Order::Promote { .. }) && !may_be_forced {

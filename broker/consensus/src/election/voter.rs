@@ -23,7 +23,7 @@ impl Core {
         if request.epoch.leader() != Some(from) || from == self.node() {
             return Err(StepError::Malformed { from, what: "it asks for a vote for another node" });
         }
-        // The candidate's log may have a change that makes this node a member. Without its vote, nobody might be elected.
+        // The candidate's log may have a change that makes this node a member. The election may need this vote.
         let may_be_member = self.is_member() || request.membership > self.membership().version();
         // A removed node without its log must not help the remaining old members to elect a second leader.
         let may_vote = may_be_member || self.integrity.caught_up;

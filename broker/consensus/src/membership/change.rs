@@ -1,6 +1,6 @@
 //! Changing the voters of a group or its write quorum, on the leader.
 //!
-//! New members first catch up as learners, which count for nothing. Then the leader replicates a joint membership,
+//! New members first catch up as learners, which count in no quorum. Then the leader replicates a joint membership,
 //! under which every quorum needs the old voters and the new ones; once that is committed, it replicates the new voters
 //! alone. Each membership takes effect as soon as it is appended. So two leaders can never rely on quorums that do not
 //! overlap, whichever steps each of them knows.
@@ -14,7 +14,7 @@
 //! - A change to Async ends when the joint membership is committed. So a member that can be promoted has everything that
 //!   was committed before.
 //! - A change from Async ends when all old voters have the joint membership, so that none can be promoted. If one of
-//!   them is silent, the leader takes the change back.
+//!   them is silent, the leader reverts the change.
 
 use bytes::Bytes;
 use mainstay_planted::{Fault, planted};

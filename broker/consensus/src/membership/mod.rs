@@ -100,7 +100,7 @@ impl Membership {
         Self::of(self.version + 1, self.voters.clone(), None)
     }
 
-    /// The last step of a change that is taken back: only the old voters count.
+    /// The last step of a reverted change: only the old voters count.
     pub(crate) fn taken_back(&self) -> Self {
         let voters = self.old.as_ref().unwrap_or(&self.voters);
         Self::of(self.version + 1, voters.clone(), None)
@@ -111,7 +111,7 @@ impl Membership {
     }
 
     /// During a change, the new mode. Between Async and another mode, it is Sync with the write quorum of the other
-    /// one, so that only the operator starts elections. A single old voter keeps them safe without that.
+    /// one, so that only the operator starts elections. A change from a single voter is safe without that.
     pub fn mode(&self) -> Mode {
         let deciding = self.deciding();
         match &self.old {
@@ -194,9 +194,9 @@ impl Membership {
         if self.forced { voters.members().len() } else { voters.write_quorum() }
     }
 
-    /// How many of `voters` must vote for a leader. In a change between Async and another mode, a candidate has in its
-    /// log what was committed before the change, and the quorums of the other mode protect what follows. One vote of
-    /// the voters in Async is enough then, which a leader with the leases of all of them has excluded.
+    /// How many of `voters` must vote for a leader. During a change between Async and another mode, one vote of the
+    /// Async voters is enough: the candidate's log has everything committed before the change, and the other mode's
+    /// quorums protect later entries. While a leader holds the leases of all Async voters, no candidate gets that vote.
     pub(crate) fn votes_to_win(&self, voters: &Voters) -> usize {
         let other_mode_decides = voters.is_async() && !self.deciding().is_async();
         if other_mode_decides { 1 } else { voters.election_quorum() }

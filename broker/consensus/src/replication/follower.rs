@@ -28,7 +28,7 @@ pub(crate) struct FollowerState {
     round: u64,
     /// A message that conflicts with this log, waiting until the conflicting tail is persisted and can be truncated.
     deferred: Option<Append>,
-    /// A snapshot that waits for the same.
+    /// A snapshot that also waits until the tail is persisted.
     pub(crate) pending_snapshot: Option<PendingSnapshot>,
 }
 

@@ -33,8 +33,8 @@ pub struct LogClock {
     silence: Option<OwnClock>,
 }
 
-/// The opinion of the other members about the local clock before they fell silent. Their readings age by the monotonic
-/// clock, so they would contradict a correct wall clock after a while.
+/// How the local clock compared with those of the other members when they were last heard. Their readings age by the
+/// monotonic clock, so they would contradict a correct wall clock after a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OwnClock {
     /// They agreed with it, and it was not set since.

@@ -69,7 +69,7 @@ impl ReceiptHandle {
         self.offset
     }
 
-    /// The record that made the delivery or last changed its invisible time.
+    /// The record that made the delivery or last changed its visibility timeout.
     pub const fn record(&self) -> RecordId {
         self.token.record
     }

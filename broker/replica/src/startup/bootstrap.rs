@@ -1,8 +1,8 @@
 //! How a new group agrees on its first members without a coordinator.
 //!
 //! A node without a membership does not participate in any group. Once it has met all configured members, and none of
-//! them has a membership either, it creates one from their node ids. If a member has one that includes this node, it
-//! takes that one over. The result is the same on every node, and is stored before the first vote. Brokers that are not
+//! them has a membership either, it creates one from their node ids. If a member has one that includes this node, the
+//! node uses that one. The result is the same on every node, and is stored before the first vote. Brokers that are not
 //! among the configured members come later, and never create a membership.
 //!
 //! So a volume that is lost later cannot create a second group: the replacement node meets a member whose membership

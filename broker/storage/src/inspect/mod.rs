@@ -1,4 +1,4 @@
-//! Inspection of a closed log, for people.
+//! Inspection of a closed log, for administrators.
 //!
 //! It changes nothing, not even what opening the log would complete. The caller must hold the [`crate::DataFolder`], so
 //! that no other process uses the log meanwhile.

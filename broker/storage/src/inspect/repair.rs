@@ -1,4 +1,4 @@
-//! Repairs a closed log in the way that people choose.
+//! Repairs a closed log in the way that an administrator chooses.
 
 use std::path::Path;
 use std::sync::Arc;

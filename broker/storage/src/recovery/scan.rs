@@ -5,8 +5,8 @@
 //! the log, and its position.
 //!
 //! A bad place is a torn write, and is cut, if it lies in the newest segment after everything known to be durable. Any
-//! other bad place is damage, and the log is refused. Known to be durable is everything before the newest segment, and
-//! what the checkpoint or an intact write header further on says.
+//! other bad place is damage, and the log is refused. The log is known to be durable up to the newest segment, and as
+//! far as the checkpoint or a later intact write header says.
 //!
 //! Valid batches after a bad place prove nothing by themselves: one write holds many batches, and a disk may persist
 //! its last sectors first.

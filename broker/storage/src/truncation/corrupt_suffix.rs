@@ -209,7 +209,7 @@ impl Mover<'_> {
     }
 
     /// Opens the checkpoint, and returns whether it was lost. An unreadable one is moved away and replaced by a new
-    /// one, which takes nothing for durable; then batches may be missing at the end even if no damage is found.
+    /// one, which records nothing as durable; then batches may be missing at the end even if no damage is found.
     fn open_checkpoint(&mut self) -> Result<(CheckpointFile, bool), OpenError> {
         let path = self.log.join("mark");
         match CheckpointFile::open(self.fs, &path, self.options.group) {

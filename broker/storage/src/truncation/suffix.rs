@@ -76,7 +76,7 @@ impl LogCore {
 
     /// Copies all batches after `keep`, which ends at `end`, into quarantine files, durably.
     fn quarantine_tail(&mut self, keep: LogIndex, end: LogPosition) -> Result<(), LogError> {
-        // A hopeless attempt would take the remaining space from all other files in the meantime.
+        // A copy that cannot fit would use up the space of all other files until it fails.
         ensure_room(&*self.fs, &self.quarantine_folder, self.tail.end().0 - end.0)
             .map_err(LogError::NoSpace)?;
         let (fs, last) = (&*self.fs, self.tail.last().index);
