@@ -13,7 +13,7 @@ const PROTOS: [&str; 5] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(PROTOS, ["proto"])?;
-    // Each file, because cargo takes a folder for changed in every new checkout.
+    // Names each file, because cargo treats a folder as changed in every new checkout.
     for file in descriptors.file.iter().map(|file| format!("proto/{}", file.name())) {
         if Path::new(&file).exists() {
             println!("cargo::rerun-if-changed={file}");

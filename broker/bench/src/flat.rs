@@ -25,7 +25,7 @@ enum Burden {
     /// They are idle after one call.
     Connections,
     Timers,
-    /// So many millions.
+    /// The number of stored messages, in millions.
     Stored(usize),
 }
 

@@ -62,7 +62,7 @@ pub(super) async fn promote(cluster: &Cluster<'_>, pod: &str, format: Format) ->
         ensure!(follows, "{pod} is not a running follower: `status` says what it is");
         cluster.annotate(PROMOTE, Some(&format!("{pod}@{}", status["epoch"])))?;
         let next = next_leader(cluster, pod, &status["epoch"]).await;
-        // A request that has failed must not surprise anybody later.
+        // Remove the annotation even after a failure, so that it causes no transfer later.
         cluster.annotate(PROMOTE, None)?;
         let next = next?;
         ensure!(next == pod, "{next} has become the leader instead of {pod}");
@@ -117,7 +117,7 @@ pub(super) fn fence(cluster: &Cluster<'_>, pod: &str, switch: Switch, format: Fo
     match before {
         None => cluster.annotate(FENCED_INSTANCES, Some(&after))?,
         Some(before) => {
-            // The test keeps this from lifting a fence that somebody else has just set.
+            // The patch's `test` operation protects a fence that another user has just set.
             let path = format!("/metadata/annotations/{}", FENCED_INSTANCES.replace('/', "~1"));
             let change = match after.as_str() {
                 "" => json!({ "op": "remove", "path": path }),

@@ -58,7 +58,7 @@ fn redact(value: &mut Value) {
         Value::Object(fields) => {
             let variables = fields.get_mut("env").and_then(Value::as_array_mut).into_iter().flatten();
             variables.filter_map(|variable| variable.get_mut("value")).for_each(|value| *value = hidden());
-            // One of them is a copy of the applied manifest.
+            // One of the annotations holds a copy of the applied manifest.
             let annotations =
                 fields.get_mut("annotations").and_then(Value::as_object_mut).into_iter().flatten();
             annotations

@@ -115,7 +115,7 @@ fn non_member_row(group: &GroupStatus, leader: Option<&StatusResponse>, broker: 
             Some(Role::Learner) => "waiting",
             Some(Role::Bootstrapping) => "bootstrapping",
             Some(Role::Fenced) => "fenced",
-            // Only a leader knows who the members are.
+            // Only a leader reports the members.
             Some(_) => "unknown",
         },
         leads: false,

@@ -122,7 +122,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Tokio's budget is made for one call. It would end the round after a few, and split their batch.
+/// Polls without tokio's cooperative budget, which would stop after a few calls and so split their batch.
 fn poll_calls(calls: &mut FuturesUnordered<Call>, context: &mut Context<'_>) {
     while let Poll::Ready(Some(())) = pin!(unconstrained(calls.next())).poll(context) {}
 }

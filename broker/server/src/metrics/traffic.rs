@@ -124,7 +124,7 @@ impl Tables {
     }
 
     /// A classic consumer's failed message counts for the topic that its producer had sent it to. The consumer names that
-    /// topic, so only one that the group has got messages from is believed.
+    /// topic, so the name is used only if the group has received messages from it.
     fn count_sent_back(&mut self, copy: &Publish) {
         let retried_by = copy.topic.retry_group();
         let is_retry = retried_by.is_some();

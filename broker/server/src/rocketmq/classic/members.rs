@@ -73,7 +73,7 @@ impl ClassicApi {
         if self.inner.config.group == GroupId::METADATA {
             return first;
         }
-        // If the first one has used up the time, a little is left before the client gives up.
+        // Even if the first request has used up the time, the client still waits a little longer.
         let second = self
             .relay(
                 self.inner.config.group,

@@ -1,7 +1,7 @@
 //! The classic remoting protocol of RocketMQ. Every broker is name server and broker at once.
 //!
 //! A request concerns the broker group of the broker that the client is connected to. It passes `connection`, `access`
-//! and `dispatch`, and `relay` takes it to the leader. `exchange` has the types for that way.
+//! and `dispatch`, and `relay` takes it to the leader. `exchange` has the types that they share.
 //!
 //! - Producers: `send`, `transactions`, `reply`.
 //! - Consumers: `members`, `liveness`, `assignment`, `pull`, `offsets`, `send_back`, `pop`.

@@ -17,7 +17,7 @@ use crate::config::BrokerGroup;
 use crate::listen::Network;
 use crate::rocketmq::route::{broker_name, seen_from};
 
-/// Producers use its route for a topic that their send will create.
+/// Producers use the route of this topic to send to a topic that does not exist yet.
 const DEFAULT_TOPIC: &str = "TBW102";
 const READ: u8 = 4;
 pub(super) const READ_WRITE: u8 = 6;

@@ -104,7 +104,7 @@ impl ClassicApi {
 
     pub(super) async fn send(&self, request: &Request) -> Handled {
         let name = request.fields.text(SendFields::of(request).topic)?;
-        // Consumers send to the topics of their own group.
+        // Consumers send to the retry and dead-letter topics of their group, which needs the right to subscribe.
         let is_derived = matches!(Resource::Topic(name).owner(), Resource::Group(_));
         let topic =
             self.topic(request, name, if is_derived { Action::Subscribe } else { Action::Publish }).await?;

@@ -1,4 +1,4 @@
-//! The classic clients that are connected to this broker, and the way to send them requests.
+//! The classic clients that are connected to this broker, and how the broker sends them requests.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

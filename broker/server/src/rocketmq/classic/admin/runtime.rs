@@ -1,6 +1,6 @@
 //! Figures about this broker group, under the names that RocketMQ's tools look for.
 //!
-//! Rates are differences of offsets, so sends and pulls count nothing for them.
+//! Rates are differences of offsets, so sends and pulls need no counters.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
