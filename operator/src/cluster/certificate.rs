@@ -1,8 +1,7 @@
 //! Brings the certificate of the internal port to the brokers. The wanted one is in a Secret that the spec names, or
 //! that the operator issues. Brokers mount a copy, which follows it step by step.
 //!
-//! Invariant: a change of either Secret never reaches the brokers in one step, unless nobody knows a valid copy any
-//! more.
+//! Invariant: a change of either Secret never reaches the brokers in one step, unless no valid copy is known any more.
 
 use std::time::{Duration, SystemTime};
 
@@ -158,7 +157,7 @@ impl<'a> CertificateSecrets<'a> {
     }
 }
 
-/// News of a rotation that deserve an event.
+/// A development in a rotation that is reported as an event.
 pub(super) enum RotationEvent {
     Complete,
     DelayedBy(String),

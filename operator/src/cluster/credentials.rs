@@ -74,7 +74,7 @@ impl ClusterCredentials {
         next
     }
 
-    /// Says so while the cluster changes from one kind of credentials to the other.
+    /// Reports a change from one kind of credentials to the other while it is under way.
     pub(super) fn pending(&self) -> Option<Refusal> {
         let message = match &self.obstacle {
             Some(why) => format!("mutual TLS is not in use yet: {why}"),

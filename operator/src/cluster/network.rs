@@ -29,8 +29,8 @@ pub(super) async fn apply(
     if obstacle.is_some() {
         plan.spec.external = None;
     }
-    let told = existing.first().and_then(|group| group.spec.addresses.as_ref());
-    plan.continue_external(told);
+    let published = existing.first().and_then(|group| group.spec.addresses.as_ref());
+    plan.continue_external(published);
     let policy = network_policy::object(plan, &context.settings.namespace);
     let name = names::network_policy(&plan.identity.name);
     let mut failure =
@@ -38,7 +38,7 @@ pub(super) async fn apply(
     for group in 0..plan.groups {
         failure = failure.or(apply_service(context, plan, group).await.err());
     }
-    plan.await_external_addresses(told);
+    plan.await_external_addresses(published);
     let failure = failure.map(|error| Refusal { reason: reason::APPLY_FAILED, message: error.to_string() });
     failure.or(obstacle).or_else(|| missing_address(plan))
 }

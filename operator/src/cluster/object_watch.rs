@@ -60,7 +60,7 @@ impl ObjectWatch {
         (Self { changes }, run)
     }
 
-    /// Delivers the cluster of every object that is changed or deleted, by whomever.
+    /// Delivers the cluster of every object that is changed or deleted, also by the operator itself.
     pub fn changes(&self) -> broadcast::Receiver<ClusterKey> {
         self.changes.subscribe()
     }

@@ -52,8 +52,9 @@ pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, Appl
     Ok(None)
 }
 
-/// Takes the token from the cluster's Secret, whoever has put it there, because the brokers take it, too. Returns this
-/// Secret. If there is none, creates it with the token that the brokers have, or with a new one if that is not known.
+/// Takes the token from the cluster's Secret, even if a user has changed it, because the brokers read it, too. Returns
+/// this Secret. If there is none, creates it with the token that the brokers have, or with a new one if that is not
+/// known.
 ///
 /// # Errors
 /// When the Secret cannot be read or created, or holds no valid token.

@@ -133,7 +133,7 @@ impl Admin {
         };
         match deleted {
             Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(()),
-            // This is the administrator, whom no object can have changed.
+            // The name is that of the administrator. No object can change that user, so there is nothing to undo.
             Err(status) if status.code() == Code::FailedPrecondition && kind == Kind::User => Ok(()),
             deleted => deleted.map_err(|status| refusal(&status)),
         }

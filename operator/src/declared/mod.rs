@@ -180,7 +180,7 @@ impl Reconciler {
         target: &Target,
         has_finalizer: bool,
     ) -> Result<(), Refusal> {
-        // A younger object may not be able to replace the key of a user, so the user goes and is created again.
+        // A younger object may not be able to replace the key of a user, so the user is deleted and created again.
         let keeps_it = |rival: &Arc<DynamicObject>| !self.is_for_users() || is_older(rival, object);
         if !has_finalizer
             || !target.is_deleted_with_object
@@ -188,7 +188,7 @@ impl Reconciler {
         {
             return Ok(());
         }
-        // The cache may be outdated, and a deletion cannot be taken back.
+        // The cache may be outdated, and a deletion cannot be undone.
         let (api, name) = (self.api(object), object.name_any());
         let current = api.get_opt(&name).await.map_err(unavailable)?;
         let is_wanted = |now: &DynamicObject| now.uid() == object.uid() && Target::of(now) == *target;

@@ -145,7 +145,8 @@ impl GroupApi {
             let member = claim.name_any().strip_prefix(&names::claim(""))?.to_owned();
             Some(OutdatedClaim { member, version: claim.resource_version()?, state })
         };
-        // A claim that somebody has deleted would go with the next restart of its pod, however bad that moment is.
+        // A claim that somebody has deleted would be removed at the next restart of its pod, even if the group needs
+        // the volume then.
         let must_go = |claim: &&PersistentVolumeClaim| {
             claim.metadata.deletion_timestamp.is_some() || storage_class::is_outdated(claim, class)
         };
@@ -220,7 +221,7 @@ impl From<kube::Error> for CallError {
         match &error {
             kube::Error::Api(status) if status.code == 404 => Self::NotFound,
             kube::Error::Api(status) if status.code == 409 => Self::Conflict,
-            // Only the message says so.
+            // This error has no code of its own, only this message.
             kube::Error::Api(status) if status.message.contains("more than one PodDisruptionBudget") => {
                 Self::SeveralBudgets
             }

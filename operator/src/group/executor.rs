@@ -1,7 +1,8 @@
 //! Carries out the actions of decisions.
 //!
-//! Actions run at the same time, so one that hangs delays no other. Only those that write the same objects take turns.
-//! A newer decision replaces the actions that have not begun, and calls off those that could do harm by now.
+//! Actions run at the same time, so one that hangs delays no other. Only those that write the same objects run one
+//! after the other. A newer decision replaces the actions that have not begun, and cancels those that could do harm
+//! by now.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -166,7 +167,7 @@ fn is_needed(running: &Running, newer: &[Action], memory: &Memory) -> bool {
         }
         // The volume may be needed by now.
         Action::DeleteClaim { .. } => newer.contains(&running.action),
-        // Brokers wait for these changes of the status, so they take over its turn.
+        // Orders and forced memberships also write the status. They go first, because brokers wait for them.
         Action::Publish(_) => !newer
             .iter()
             .any(|action| matches!(action, Action::Order { .. } | Action::RecordForcedMembership { .. })),

@@ -144,10 +144,10 @@ fn an_added_group_is_routed_once_it_has_an_external_address() {
     let one = known_to(&plan, 0, "cluster.local");
     (plan.groups, plan.known_groups) = (2, 2);
     let two = known_to(&plan, 0, "cluster.local");
-    for (told, address, expected) in [(&one, None, 1), (&one, Some("lb:1"), 2), (&two, None, 2)] {
+    for (published, address, expected) in [(&one, None, 1), (&one, Some("lb:1"), 2), (&two, None, 2)] {
         let mut plan = plan.clone();
         plan.external_addresses.extend(address.map(|address| (1, address.to_owned())));
-        plan.await_external_addresses(Some(told));
+        plan.await_external_addresses(Some(published));
         assert_eq!(plan.known_groups, expected);
     }
 }

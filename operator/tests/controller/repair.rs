@@ -38,7 +38,7 @@ async fn deleted_and_changed_objects_are_restored_soon() {
     let before = owned(&api);
     let kinds: BTreeSet<&str> = before.iter().filter_map(|(_, object)| object["kind"].as_str()).collect();
     assert_eq!(kinds.len(), 7, "{kinds:?}");
-    // Each object goes alone first, because the repair of one would hide that the others are not watched.
+    // Each object is deleted alone first, because the repair of one would hide that the others are not watched.
     for (path, _) in &before {
         api.remove(path);
         eventually(path, || api.get(path)).await;

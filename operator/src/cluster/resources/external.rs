@@ -44,9 +44,12 @@ fn expand(text: &str, group: u32) -> String {
 }
 
 impl Plan {
-    /// Takes over the external addresses that the brokers were `told`.
-    pub fn continue_external(&mut self, told: Option<&Addresses>) {
-        let groups = told.filter(|_| self.spec.external.is_some()).into_iter().flat_map(|told| &told.groups);
+    /// Keeps the external addresses that the operator has `published` to the brokers.
+    pub fn continue_external(&mut self, published: Option<&Addresses>) {
+        let groups = published
+            .filter(|_| self.spec.external.is_some())
+            .into_iter()
+            .flat_map(|published| &published.groups);
         let addresses =
             (0..).zip(groups).filter_map(|(id, group)| Some((id, group.external_address.clone()?)));
         self.external_addresses = addresses.collect();
@@ -54,8 +57,8 @@ impl Plan {
 
     /// Keeps an added group out of the routes until it has an external address. Otherwise external clients would get no
     /// route at all.
-    pub fn await_external_addresses(&mut self, told: Option<&Addresses>) {
-        let routed = told.map_or(0, |told| told.groups.len() as u32).max(self.initial_groups);
+    pub fn await_external_addresses(&mut self, published: Option<&Addresses>) {
+        let routed = published.map_or(0, |published| published.groups.len() as u32).max(self.initial_groups);
         let waits =
             |group: &u32| self.spec.external.is_some() && !self.external_addresses.contains_key(group);
         self.known_groups = (routed..self.known_groups).find(waits).unwrap_or(self.known_groups);

@@ -122,7 +122,8 @@ pub fn stateful_set(
     let of_spec = &plan.spec.pod.annotations;
     let mut foreign = existing.foreign_annotations.clone();
     foreign.retain(|key, _| !of_spec.contains_key(key));
-    // It stays like a foreign one when the cluster loses it, because its removal would restart the brokers.
+    // The restart annotation stays in the template after it is removed from the cluster, like a foreign annotation.
+    // Removing it would restart the brokers.
     foreign.extend(plan.restart_at.iter().map(|at| (RESTART_AT.to_owned(), at.clone())));
     let restart_digest = digest(&json!([restart_key, foreign]).to_string());
     // Pods of a template that `kubectl rollout undo` has brought back may need another configuration.

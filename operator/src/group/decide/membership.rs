@@ -1,5 +1,5 @@
 //! Replaces a replica whose volume is lost. Its pod returns with an empty volume, which makes it a new node. The new
-//! node takes the place of the lost one. Pods that are being added or removed are the business of [`super::scaling`].
+//! node takes the place of the lost one. Pods that are being added or removed are handled by [`super::scaling`].
 //!
 //! The leader changes the membership through the log, and the quorums of both the old and the new membership are
 //! required until the change is committed. So a wrong request costs time, but never a message. The rules here guarantee
@@ -172,7 +172,7 @@ fn longest_waiting(
     memory: &mut Memory,
     now: Moment,
 ) -> Result<NewNode, String> {
-    // If a leader was lost together with a change that it had begun, the new node may take itself for a voter.
+    // If a leader was lost together with a change that it had begun, the new node may wrongly report as a voter.
     let is_able = |role: Role| matches!(role, Role::Learner | Role::Follower | Role::Candidate);
     let waiting: Vec<(String, NodeId)> = observed
         .reports()

@@ -298,7 +298,7 @@ fn failover_ready(observed: &Observed, voters: &Voters, leader: Option<Leader<'_
     ConditionUpdate::new(condition::FAILOVER_READY, true, reason::AS_EXPECTED, message)
 }
 
-/// Says so if too few of the replicas that are `able` to take over would be left without the leader's node or zone.
+/// Reports if too few of the replicas that are `able` to take over would be left without the leader's node or zone.
 fn needed_beside_leader(
     observed: &Observed,
     leader: Leader<'_>,

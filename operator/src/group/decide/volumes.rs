@@ -26,7 +26,7 @@ pub enum ClaimState {
     /// It has never had a volume.
     Pending,
     Bound,
-    /// It goes as soon as its pod does.
+    /// Kubernetes removes it as soon as its pod is gone.
     Deleting,
 }
 

@@ -69,9 +69,9 @@ impl Voters {
             Some(report) => Replication::new(report.kind, pods, quorum(report.write_quorum)).mode,
             None => observed.wanted.mode,
         };
-        // In mode Sync, an election waits for a quorum of them, and members that have left would never make it full.
+        // In mode Sync, an election waits for a quorum of the voters, which members that have left would never join.
         let left = if matches!(mode, Mode::Sync { .. }) { learners(observed) } else { 0 };
-        // A new voter takes itself for a learner until it has a leader, but there is never less than a write quorum.
+        // A new voter reports as a learner until it has a leader, so count at least a write quorum of voters.
         let replicas = pods.saturating_sub(left).max(newest.map_or(1, |report| report.write_quorum.max(1)));
         Self { version: 0, replication: Replication { replicas, mode }, nodes: Vec::new() }
     }
