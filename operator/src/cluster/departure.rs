@@ -155,7 +155,11 @@ impl Removal<'_> {
         let written = api.patch(&group.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await;
         written.map_err(|error| apply::brief(&error))?;
         info!(group = group.name_any(), departure = ?next, "recorded the next step of the group's removal");
-        Ok(if next.is_some() { "the brokers are told the next step" } else { "that is taken back" })
+        Ok(if next.is_some() {
+            "the brokers are being informed of the next step"
+        } else {
+            "the removal is cancelled"
+        })
     }
 
     /// Deletes one kind of object after the other. The `BrokerGroup` is last, because it records the removal.

@@ -55,7 +55,7 @@ pub fn next_actions(
                     membership::requested(memory)
                 }
                 Action::StepDown { member, .. } => hands_over(member),
-                _ => "a change that is not wanted any more is taken back".to_owned(),
+                _ => "cancelling a change that the spec no longer asks for".to_owned(),
             };
             actions.push(action);
             Some(waits_for)
