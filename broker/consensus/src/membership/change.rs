@@ -163,7 +163,7 @@ impl Core {
         }
         let lease = self.config.timing.lease;
         let is_silent = |peer: &Progress| now >= peer.heard_at.unwrap_or(leader.since).plus(lease);
-        others.any(is_silent).then(|| membership.taken_back())
+        others.any(is_silent).then(|| membership.reverted())
     }
 
     pub(crate) fn propose_membership(&mut self, membership: Membership, out: &mut Vec<Action>) {

@@ -101,7 +101,7 @@ impl Membership {
     }
 
     /// The last step of a reverted change: only the old voters count.
-    pub(crate) fn taken_back(&self) -> Self {
+    pub(crate) fn reverted(&self) -> Self {
         let voters = self.old.as_ref().unwrap_or(&self.voters);
         Self::of(self.version + 1, voters.clone(), None)
     }

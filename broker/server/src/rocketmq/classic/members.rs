@@ -73,7 +73,7 @@ impl ClassicApi {
         if self.inner.config.group == GroupId::METADATA {
             return first;
         }
-        // Even if the first request has used up the time, the client still waits a little longer.
+        // The first request may have used up the timeout, so the second gets a little more. The client still waits.
         let second = self
             .relay(
                 self.inner.config.group,
