@@ -32,7 +32,7 @@ func consume(stop context.Context, a *arguments) (client, error) {
 	}
 	now := time.Now()
 	r := &receiving{arguments: a, history: history, stop: stop, ids: map[string]bool{}, began: now, lastMessage: now}
-	if err := history.start(r.told()); err != nil {
+	if err := history.start(r.details()); err != nil {
 		return nil, err
 	}
 	counters := []string{"received", "deliveries", "acknowledged", "receive_errors", "ack_errors"}
@@ -56,22 +56,22 @@ func consume(stop context.Context, a *arguments) (client, error) {
 	return consumer, nil
 }
 
-func (r *receiving) told() fields {
+func (r *receiving) details() fields {
 	a := r.arguments
-	told := fields{"topic": a.topic, "group": a.group, "filter": a.filter, "kind": "simple", "order": a.order}
+	details := fields{"topic": a.topic, "group": a.group, "filter": a.filter, "kind": "simple", "order": a.order}
 	if a.wants != "" {
-		told["filter"] = a.wants
+		details["filter"] = a.wants
 	}
 	if a.sql {
-		told["sql"] = a.filter
+		details["sql"] = a.filter
 	}
 	if a.push {
-		told["kind"] = "push"
+		details["kind"] = "push"
 	}
 	if a.maxAttempts > 0 {
-		told["max_attempts"] = a.maxAttempts
+		details["max_attempts"] = a.maxAttempts
 	}
-	return told
+	return details
 }
 
 func (r *receiving) consumer() (client, error) {
@@ -151,20 +151,20 @@ func (r *receiving) receive(consumer rmq.SimpleConsumer, session string) ([]*rmq
 }
 
 func (r *receiving) giveBack(consumer rmq.SimpleConsumer, session string, message *rmq.MessageView, described fields) {
-	told := which(described)
-	told["session"] = session
-	told["invisible_ms"] = r.arguments.giveBack.Milliseconds()
+	details := which(described)
+	details["session"] = session
+	details["invisible_ms"] = r.arguments.giveBack.Milliseconds()
 	// If this fails, the message comes again after its visibility timeout.
-	r.history.told("change", told, func() error {
+	r.history.recordOperation("change", details, func() error {
 		return consumer.ChangeInvisibleDuration(message, r.arguments.giveBack)
 	})
 }
 
 func (r *receiving) acknowledge(consumer rmq.SimpleConsumer, session string, message *rmq.MessageView, described fields) {
-	told := which(described)
-	told["session"] = session
+	details := which(described)
+	details["session"] = session
 	for range ackTries {
-		call := r.history.invoke("ack", told)
+		call := r.history.invoke("ack", details)
 		err := acknowledge(consumer, message)
 		if err == nil {
 			r.history.complete("ack", call, "ok", nil)
@@ -204,11 +204,11 @@ func describe(message *rmq.MessageView) fields {
 
 // which returns the fields that identify a delivery.
 func which(described fields) fields {
-	told := fields{}
+	details := fields{}
 	for _, name := range []string{"id", "message_id", "queue", "offset", "attempt"} {
-		told[name] = described[name]
+		details[name] = described[name]
 	}
-	return told
+	return details
 }
 
 // isGivenBack returns whether the consumer must fail for this message, so that it comes again.

@@ -49,50 +49,50 @@ func checksum(body []byte) string {
 	return hex.EncodeToString(digest[:])[:16]
 }
 
-func (h *history) start(told fields) error {
+func (h *history) start(details fields) error {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return err
 	}
-	h.write(h.line("start", fields{"boot": strings.TrimSpace(string(boot)), "language": "go"}, told))
+	h.write(h.line("start", fields{"boot": strings.TrimSpace(string(boot)), "language": "go"}, details))
 	return nil
 }
 
 // invoke returns the number of the call, or 0 after the end of the history. Then the caller must not make the call.
-func (h *history) invoke(op string, told fields) int64 {
+func (h *history) invoke(op string, details fields) int64 {
 	h.mutex.Lock()
 	h.calls++
 	call := h.calls
 	h.mutex.Unlock()
-	if !h.write(h.line("invoke", fields{"op": op, "call": call}, told)) {
+	if !h.write(h.line("invoke", fields{"op": op, "call": call}, details)) {
 		return 0
 	}
 	return call
 }
 
 // complete writes the messages of the call first and its end last.
-func (h *history) complete(op string, call int64, outcome string, told fields, messages ...fields) {
+func (h *history) complete(op string, call int64, outcome string, details fields, messages ...fields) {
 	var lines []string
 	for _, message := range messages {
 		lines = append(lines, h.line("message", fields{"call": call}, message))
 	}
-	lines = append(lines, h.line("complete", fields{"op": op, "call": call, "outcome": outcome}, told))
+	lines = append(lines, h.line("complete", fields{"op": op, "call": call, "outcome": outcome}, details))
 	h.write(lines...)
 }
 
 // failed writes the end of a call with an error, and returns the outcome.
 func (h *history) failed(op string, call int64, err error) string {
-	certain, told := problem(err)
+	certain, details := problem(err)
 	outcome := "unknown"
 	if certain {
 		outcome = "fail"
 	}
-	h.complete(op, call, outcome, told)
+	h.complete(op, call, outcome, details)
 	return outcome
 }
 
-// told runs an operation, and writes its start and end to the history.
-func (h *history) told(op string, which fields, act func() error) {
+// recordOperation runs an operation, and writes its start and end to the history.
+func (h *history) recordOperation(op string, which fields, act func() error) {
 	call := h.invoke(op, which)
 	if err := act(); err != nil {
 		h.failed(op, call, err)
@@ -102,8 +102,8 @@ func (h *history) told(op string, which fields, act func() error) {
 }
 
 // message writes a message that a push consumer got.
-func (h *history) message(told fields) {
-	h.write(h.line("message", told))
+func (h *history) message(details fields) {
+	h.write(h.line("message", details))
 }
 
 func (h *history) end(reason string, counts fields) {
@@ -113,13 +113,13 @@ func (h *history) end(reason string, counts fields) {
 	h.ended = true
 }
 
-func (h *history) line(event string, told ...fields) string {
+func (h *history) line(event string, details ...fields) string {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
 		panic(err)
 	}
 	whole := fields{"event": event, "ts": now.Nano(), "wall": time.Now().UnixMilli(), "client": h.client}
-	for _, some := range told {
+	for _, some := range details {
 		for name, value := range some {
 			if value != nil && value != "" {
 				whole[name] = value

@@ -121,7 +121,7 @@ func (k *recalled) send(ctx context.Context, message *rmq.Message, number int) (
 		return receipts, nil, err
 	}
 	return receipts, func() {
-		k.history.told("recall", fields{"id": idIn(message.Body)}, func() error {
+		k.history.recordOperation("recall", fields{"id": idIn(message.Body)}, func() error {
 			_, err := k.producer.Recall(context.Background(), message.Topic, receipts[0].RecallHandle)
 			return err
 		})
@@ -169,7 +169,7 @@ func (k *transactional) send(ctx context.Context, message *rmq.Message, number i
 		end = transaction.Commit
 	}
 	return receipts, func() {
-		k.history.told("decide", fields{"id": idIn(message.Body), "verdict": verdict}, end)
+		k.history.recordOperation("decide", fields{"id": idIn(message.Body), "verdict": verdict}, end)
 	}, nil
 }
 

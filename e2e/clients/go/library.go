@@ -89,13 +89,13 @@ func receive(consumer rmq.SimpleConsumer, batch int32, invisible time.Duration) 
 }
 
 // problem returns whether the operation certainly had no effect, and the fields for the history.
-func problem(err error) (certain bool, told fields) {
-	told = fields{"error": err.Error()}
+func problem(err error) (certain bool, details fields) {
+	details = fields{"error": err.Error()}
 	if status, is := rmq.AsErrRpcStatus(err); is {
-		told["code"] = status.Code
+		details["code"] = status.Code
 		for _, codes := range certainRefusals {
 			certain = certain || codes[0] <= status.Code && status.Code <= codes[1]
 		}
 	}
-	return certain, told
+	return certain, details
 }

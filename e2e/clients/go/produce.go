@@ -119,7 +119,7 @@ func (s *sending) take() (int, bool) {
 func (s *sending) sendOne(session string, number int) bool {
 	id := fmt.Sprintf("%s-%d", s.history.client, number)
 	message := s.message(id, number)
-	told, err := s.kind.prepare(message, session, number)
+	details, err := s.kind.prepare(message, session, number)
 	if err != nil {
 		panic(err)
 	}
@@ -127,7 +127,7 @@ func (s *sending) sendOne(session string, number int) bool {
 	if tag := message.GetTag(); tag != nil {
 		which["tag"] = *tag
 	}
-	for name, value := range told {
+	for name, value := range details {
 		which[name] = value
 	}
 	call := s.history.invoke("send", which)
@@ -155,13 +155,13 @@ func (s *sending) sendOne(session string, number int) bool {
 }
 
 func (s *sending) failed(call int64, tries int32, err error) {
-	certain, told := problem(err)
-	told["tries"] = tries
+	certain, details := problem(err)
+	details["tries"] = tries
 	outcome, counted := "unknown", "unknown"
 	if certain || tries == 0 {
 		outcome, counted = "fail", "failed"
 	}
-	s.history.complete("send", call, outcome, told)
+	s.history.complete("send", call, outcome, details)
 	s.progress.add(counted, 1)
 }
 

@@ -53,15 +53,15 @@ func runScenarios(parsed *arguments) bool {
 	well := true
 	for _, name := range parsed.names {
 		began := time.Now()
-		told := inTime(parsed, name)
-		told["scenario"] = name
-		told["seconds"] = math.Round(time.Since(began).Seconds()*100) / 100
-		line, err := json.Marshal(told)
+		details := inTime(parsed, name)
+		details["scenario"] = name
+		details["seconds"] = math.Round(time.Since(began).Seconds()*100) / 100
+		line, err := json.Marshal(details)
 		if err != nil {
 			panic(err)
 		}
 		fmt.Fprintln(os.Stdout, string(line))
-		well = well && told["outcome"] != "failed"
+		well = well && details["outcome"] != "failed"
 	}
 	return well
 }
@@ -70,14 +70,14 @@ func inTime(parsed *arguments, name string) facts {
 	ended := make(chan facts, 1)
 	go func() { ended <- play(parsed, name) }()
 	select {
-	case told := <-ended:
-		return told
+	case details := <-ended:
+		return details
 	case <-time.After(limit + hung):
 		return facts{"outcome": "failed", "reason": fmt.Sprintf("hangs in the library after %v", limit+hung)}
 	}
 }
 
-func play(parsed *arguments, name string) (told facts) {
+func play(parsed *arguments, name string) (details facts) {
 	scene, known := scenes[name]
 	if !known {
 		return facts{"outcome": "failed", "reason": "this program does not know the scenario"}
@@ -86,19 +86,19 @@ func play(parsed *arguments, name string) (told facts) {
 	defer stage.close()
 	defer func() {
 		if problem := recover(); problem != nil {
-			told = facts{"outcome": "failed", "reason": fmt.Sprint("panic: ", problem)}
+			details = facts{"outcome": "failed", "reason": fmt.Sprint("panic: ", problem)}
 		}
 	}()
-	told, err := scene(stage)
+	details, err := scene(stage)
 	var reason unsupported
 	switch {
 	case errors.As(err, &reason):
 		return facts{"outcome": "unsupported", "reason": reason.Error()}
 	case err != nil:
 		return facts{"outcome": "failed", "reason": err.Error()}
-	case told == nil:
-		told = facts{}
+	case details == nil:
+		details = facts{}
 	}
-	told["outcome"] = "ok"
-	return told
+	details["outcome"] = "ok"
+	return details
 }

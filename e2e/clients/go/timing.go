@@ -54,9 +54,9 @@ func delay(s *stage) (facts, error) {
 			if after < 0 || after > late {
 				return nil, fmt.Errorf("%s came %v after its time", body, after)
 			}
-			told := message.GetDeliveryTimestamp()
-			if told == nil || !told.Equal(due[body]) {
-				return nil, fmt.Errorf("delivery time of %s is %v instead of %v", body, told, due[body])
+			details := message.GetDeliveryTimestamp()
+			if details == nil || !details.Equal(due[body]) {
+				return nil, fmt.Errorf("delivery time of %s is %v instead of %v", body, details, due[body])
 			}
 			came[body] = true
 			latest = max(latest, after)

@@ -21,7 +21,7 @@ final class AccessScenes {
     }
 
     /** The right key works for what its user may do. A wrong key, no key, and a topic of another user are rejected. */
-    private static void access(Stage stage, Json told) throws Exception {
+    private static void access(Stage stage, Json details) throws Exception {
         String endpoints = stage.arguments.text("access-endpoints", null);
         String key = stage.arguments.text("access-key", null);
         String secret = stage.arguments.text("secret-key", null);

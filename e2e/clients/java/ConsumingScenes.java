@@ -29,7 +29,7 @@ final class ConsumingScenes {
     }
 
     /** The listener gets every message, once. */
-    private static void push(Stage stage, Json told) throws Exception {
+    private static void push(Stage stage, Json details) throws Exception {
         List<String> came = new ArrayList<>();
         stage.push(message -> {
             stage.changed(() -> came.add(Stage.text(message) + " attempt " + message.getDeliveryAttempt()));
@@ -46,7 +46,7 @@ final class ConsumingScenes {
     }
 
     /** The consumer sets the time after which a message comes again. Then the first receipt handle is invalid. */
-    private static void simple(Stage stage, Json told) throws Exception {
+    private static void simple(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         stage.producer().send(stage.message("once more").build());
         MessageView first = stage.next(consumer, "the message");
@@ -65,7 +65,7 @@ final class ConsumingScenes {
             return null;
         });
         consumer.ack(second);
-        told.put("away_ms", away);
+        details.put("away_ms", away);
     }
 
     /** Records what a FIFO listener gets, and that there is only one message of a message group at a time. */
@@ -120,13 +120,13 @@ final class ConsumingScenes {
      * The messages of each message group come in order and one at a time, also after a failure. Other message groups
      * continue.
      */
-    private static void fifo(Stage stage, Json told) throws Exception {
+    private static void fifo(Stage stage, Json details) throws Exception {
         Ordered ordered = new Ordered(stage, (body, times) -> body.equals("a-2") && times == 1);
         ordered.play(Map.of("a", List.of(0, 1, 2, 2, 3, 4, 5), "b", WHOLE, "c", WHOLE));
     }
 
     /** A message that always fails becomes a dead letter after its last attempt. Then its message group continues. */
-    private static void fifoDeadLetter(Stage stage, Json told) throws Exception {
+    private static void fifoDeadLetter(Stage stage, Json details) throws Exception {
         SimpleConsumer dead = stage.deadLetters();
         Ordered ordered = new Ordered(stage, (body, times) -> body.equals("a-2"));
         ordered.play(Map.of("a", List.of(0, 1, 2, 2, 2, 3, 4, 5), "b", WHOLE, "c", WHOLE));
@@ -134,7 +134,7 @@ final class ConsumingScenes {
     }
 
     /** A message that always fails becomes a dead letter after its last attempt. */
-    private static void deadLetter(Stage stage, Json told) throws Exception {
+    private static void deadLetter(Stage stage, Json details) throws Exception {
         List<Integer> attempts = new ArrayList<>();
         SimpleConsumer dead = stage.deadLetters();
         stage.push(message -> {

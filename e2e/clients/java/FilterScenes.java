@@ -20,7 +20,7 @@ final class FilterScenes {
     }
 
     /** A filter for two tags matches exactly their messages. */
-    private static void tag(Stage stage, Json told) throws Exception {
+    private static void tag(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer(new FilterExpression("red || blue"));
         Producer producer = stage.producer();
         List<String> wanted = new ArrayList<>();
@@ -40,7 +40,7 @@ final class FilterScenes {
      * A filter compares properties as numbers and texts, tags, and missing properties. An invalid expression is
      * rejected.
      */
-    private static void sql(Stage stage, Json told) throws Exception {
+    private static void sql(Stage stage, Json details) throws Exception {
         String expression =
             "price > 10 AND region IN ('north', 'south') AND (TAGS = 'red' OR owner IS NULL)";
         SimpleConsumer consumer = stage.consumer(new FilterExpression(expression, FilterExpressionType.SQL92));

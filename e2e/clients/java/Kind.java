@@ -39,7 +39,7 @@ class Kind {
     }
 
     /** Changes the message to this kind and adds its fields for the history. */
-    void prepare(MessageBuilder message, String session, long number, Json told) {
+    void prepare(MessageBuilder message, String session, long number, Json details) {
     }
 
     Sent send(Producer producer, Message message, long number) throws ClientException, IOException {
@@ -54,9 +54,9 @@ class Kind {
     /** FIFO messages. Each session is a message group. */
     private static final class Fifo extends Kind {
         @Override
-        void prepare(MessageBuilder message, String session, long number, Json told) {
+        void prepare(MessageBuilder message, String session, long number, Json details) {
             message.setMessageGroup(session);
-            told.put("message_group", session);
+            details.put("message_group", session);
         }
     }
 
@@ -68,11 +68,11 @@ class Kind {
         }
 
         @Override
-        void prepare(MessageBuilder message, String session, long number, Json told) {
+        void prepare(MessageBuilder message, String session, long number, Json details) {
             // Whole seconds, because some libraries support nothing finer.
             long due = (System.currentTimeMillis() / 1000 + 1 + seconds) * 1000;
             message.setDeliveryTimestamp(due);
-            told.put("deliver_at", due);
+            details.put("deliver_at", due);
         }
 
         @Override
@@ -94,22 +94,22 @@ class Kind {
         Sent send(Producer producer, Message message, long number) throws ClientException {
             SendReceipt receipt = producer.send(message);
             Json which = new Json().put("id", id(message.getBody()));
-            return number % 3 != 0 ? new Sent(receipt, () -> { }) : new Sent(receipt, () -> told(history, "recall", which,
+            return number % 3 != 0 ? new Sent(receipt, () -> { }) : new Sent(receipt, () -> recordOperation(history, "recall", which,
                 () -> producer.recallMessage(message.getTopic(), receipt.getRecallHandle())));
         }
     }
 
     private static final class Priority extends Kind {
         @Override
-        void prepare(MessageBuilder message, String session, long number, Json told) {
+        void prepare(MessageBuilder message, String session, long number, Json details) {
             int priority = (int) (number % 10);
             message.setPriority(priority);
-            told.put("priority", priority);
+            details.put("priority", priority);
         }
     }
 
     /** Runs an operation, and writes its start and end to the history. */
-    private static void told(History history, String op, Json which, Act act) {
+    private static void recordOperation(History history, String op, Json which, Act act) {
         long call = history.invoke(op, which);
         try {
             act.run();
@@ -158,8 +158,8 @@ class Kind {
         }
 
         @Override
-        void prepare(MessageBuilder message, String session, long number, Json told) {
-            told.put("transaction", true);
+        void prepare(MessageBuilder message, String session, long number, Json details) {
+            details.put("transaction", true);
         }
 
         @Override
@@ -172,7 +172,7 @@ class Kind {
             }
             Act ending = verdict.equals("commit") ? transaction::commit : transaction::rollback;
             Json which = new Json().put("id", id(message.getBody())).put("verdict", verdict);
-            return new Sent(receipt, () -> told(history, "decide", which, ending));
+            return new Sent(receipt, () -> recordOperation(history, "decide", which, ending));
         }
 
         @Override

@@ -112,16 +112,16 @@ final class Produce {
     private boolean sendOne(String session, long number) {
         String id = history.client + "-" + number;
         byte[] body = body(id, arguments.whole("size", 256));
-        Json told = new Json();
-        Message message = message(session, number, body, told);
+        Json details = new Json();
+        Message message = message(session, number, body, details);
         long call = history.invoke("send", new Json().put("session", session).put("id", id)
-            .put("checksum", History.checksum(body)).put("tag", message.getTag().orElse(null)).putAll(told));
+            .put("checksum", History.checksum(body)).put("tag", message.getTag().orElse(null)).putAll(details));
         progress.add("sent");
         try {
             Kind.Sent sent = kind.send(producer, message, number);
             Json fields = new Json().put("message_id", sent.receipt().getMessageId().toString());
-            if (kind.hasPlace() && sent.receipt() instanceof SendReceiptImpl details) {
-                fields.put("offset", details.getOffset());
+            if (kind.hasPlace() && sent.receipt() instanceof SendReceiptImpl withOffset) {
+                fields.put("offset", withOffset.getOffset());
             }
             history.complete("send", call, "ok", fields);
             progress.add("acknowledged");
@@ -136,7 +136,7 @@ final class Produce {
         }
     }
 
-    private Message message(String session, long number, byte[] body, Json told) {
+    private Message message(String session, long number, byte[] body, Json details) {
         MessageBuilder message = ClientServiceProvider.loadService().newMessageBuilder()
             .setTopic(arguments.topic()).setBody(body);
         if (number % 2 == 0) {
@@ -149,7 +149,7 @@ final class Produce {
             message.addProperty("number", Long.toString(number));
         }
         message.addProperty("quarter", Long.toString(number % 4));
-        kind.prepare(message, session, number, told);
+        kind.prepare(message, session, number, details);
         return message.build();
     }
 

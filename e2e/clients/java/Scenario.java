@@ -18,7 +18,7 @@ final class Scenario {
 
     /** The steps of a scenario. They add figures to the result. */
     interface Scene {
-        void play(Stage stage, Json told) throws Exception;
+        void play(Stage stage, Json details) throws Exception;
     }
 
     private static final Map<String, Scene> SCENES = new LinkedHashMap<>();
@@ -40,10 +40,10 @@ final class Scenario {
         boolean well = true;
         for (String name : arguments.names) {
             long began = System.nanoTime();
-            Json told = inTime(arguments, name);
+            Json details = inTime(arguments, name);
             String seconds = "%.2f".formatted((System.nanoTime() - began) / 1e9);
-            System.out.println(new Json().put("scenario", name).put("seconds", Double.parseDouble(seconds)).putAll(told));
-            well = well && !told.has("outcome", "failed");
+            System.out.println(new Json().put("scenario", name).put("seconds", Double.parseDouble(seconds)).putAll(details));
+            well = well && !details.has("outcome", "failed");
         }
         return well;
     }
@@ -69,9 +69,9 @@ final class Scenario {
         }
         Stage stage = new Stage(arguments, name, LIMIT);
         try {
-            Json told = new Json().put("outcome", "ok");
-            scene.play(stage, told);
-            return told;
+            Json details = new Json().put("outcome", "ok");
+            scene.play(stage, details);
+            return details;
         } catch (Stage.Unsupported reason) {
             return outcome("unsupported", reason.getMessage());
         } catch (Stage.Failed reason) {

@@ -21,14 +21,14 @@ final class SendingScenes {
     static void add(Map<String, Scenario.Scene> scenes) {
         scenes.put("normal", SendingScenes::normal);
         scenes.put("async", SendingScenes::async);
-        scenes.put("one-way", (stage, told) -> {
+        scenes.put("one-way", (stage, details) -> {
             throw new Stage.Unsupported("the library has no send without an answer");
         });
         scenes.put("priority", SendingScenes::priority);
     }
 
     /** Messages that are sent one after the other arrive with all their fields. */
-    private static void normal(Stage stage, Json told) throws Exception {
+    private static void normal(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
         Map<String, String> sent = new HashMap<>();
@@ -50,7 +50,7 @@ final class SendingScenes {
     }
 
     /** Many sends are in flight at the same time. */
-    private static void async(Stage stage, Json told) throws Exception {
+    private static void async(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
         List<String> bodies = IntStream.range(0, 32).mapToObj(number -> "async-" + number).toList();
@@ -65,7 +65,7 @@ final class SendingScenes {
     }
 
     /** Of the waiting messages, the one with the highest priority comes first. */
-    private static void priority(Stage stage, Json told) throws Exception {
+    private static void priority(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
         for (int level : new int[] {1, 9, 5}) {

@@ -26,7 +26,7 @@ final class TimingScenes {
     }
 
     /** Delayed messages are never early, and not much too late. */
-    private static void delay(Stage stage, Json told) throws Exception {
+    private static void delay(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
         Map<String, Long> due = new HashMap<>();
@@ -47,11 +47,11 @@ final class TimingScenes {
                 consumer.ack(message);
             }
         }
-        told.put("late_ms", late.values().stream().max(Long::compare).orElseThrow());
+        details.put("late_ms", late.values().stream().max(Long::compare).orElseThrow());
     }
 
     /** A recalled message never arrives, and a delivered message cannot be recalled. */
-    private static void recall(Stage stage, Json told) throws Exception {
+    private static void recall(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
         SendReceipt takenBack = producer.send(stage.message("recalled").setDeliveryTimestamp(inSeconds(2)).build());

@@ -34,7 +34,7 @@ final class TransactionScenes {
     }
 
     /** A message is invisible before the commit. Then it arrives with its original id. */
-    private static void commit(Stage stage, Json told) throws Exception {
+    private static void commit(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer(TransactionScenes::undecided);
         Half waiting = Half.send(stage, producer, "waits");
@@ -47,7 +47,7 @@ final class TransactionScenes {
     }
 
     /** A message never arrives after a rollback. */
-    private static void rollback(Stage stage, Json told) throws Exception {
+    private static void rollback(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer(TransactionScenes::undecided);
         Half.send(stage, producer, "rolled back").transaction().rollback();
@@ -56,7 +56,7 @@ final class TransactionScenes {
     }
 
     /** A producer that does not decide gets a transaction check, and its answer decides. */
-    private static void checkBack(Stage stage, Json told) throws Exception {
+    private static void checkBack(Stage stage, Json details) throws Exception {
         List<String> asked = Collections.synchronizedList(new ArrayList<>());
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer(message -> {
@@ -68,6 +68,6 @@ final class TransactionScenes {
         Half.send(stage, producer, "to commit");
         stage.await(() -> "the broker to ask about both", () -> new HashSet<>(asked).size() == 2);
         stage.collect(consumer, List.of("to commit"));
-        told.put("asked", asked.size());
+        details.put("asked", asked.size());
     }
 }

@@ -41,7 +41,7 @@ class Normal {
   async after(_producer, _id, _receipt, _transaction) {}
 
   /** Runs an operation, and writes its start and end to the history. */
-  async told(op, fields, act) {
+  async recordOperation(op, fields, act) {
     const call = this.history.invoke(op, fields);
     try {
       await act();
@@ -75,7 +75,7 @@ class Delay extends Normal {
 class Recall extends Delay {
   async after(producer, id, receipt) {
     if (numberIn(id) % 3 === 0) {
-      await this.told('recall', { id }, () => producer.recallMessage(this.parsed.topic, receipt.recallHandle));
+      await this.recordOperation('recall', { id }, () => producer.recallMessage(this.parsed.topic, receipt.recallHandle));
     }
   }
 }
@@ -118,7 +118,7 @@ class Transaction extends Normal {
   async after(_producer, id, _receipt, transaction) {
     const verdict = this.verdict(id);
     if (verdict === 'rollback' || numberIn(id) % 3 !== 0) {
-      await this.told('decide', { id, verdict }, () => transaction[verdict]());
+      await this.recordOperation('decide', { id, verdict }, () => transaction[verdict]());
     }
   }
 }

@@ -59,8 +59,8 @@ function messageFor(topic, id, number, size) {
 async function sendOne(producer, kind, history, progress, session, number, size) {
   const id = `${history.client}-${number}`;
   const message = messageFor(kind.parsed.topic, id, number, size);
-  const told = kind.prepare(message, session, number);
-  const call = history.invoke('send', { session, id, checksum: checksum(message.body), tag: message.tag, ...told });
+  const details = kind.prepare(message, session, number);
+  const call = history.invoke('send', { session, id, checksum: checksum(message.body), tag: message.tag, ...details });
   progress.add('sent');
   const transaction = kind.transaction(producer);
   const { receipt, error, tries } = await sendCounted(producer, message, transaction);

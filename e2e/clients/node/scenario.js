@@ -36,11 +36,11 @@ async function scenario(parsed) {
       const reason = `hangs in the library after ${(LIMIT_MS + HUNG_MS) / 1000} s`;
       timer = setTimeout(() => resolve({ outcome: 'failed', reason }), LIMIT_MS + HUNG_MS);
     });
-    const told = await Promise.race([play(parsed, name), hung]);
+    const details = await Promise.race([play(parsed, name), hung]);
     clearTimeout(timer);
     const seconds = Math.round((performance.now() - began) / 10) / 100;
-    console.log(JSON.stringify({ scenario: name, seconds, ...told }));
-    well = well && told.outcome !== 'failed';
+    console.log(JSON.stringify({ scenario: name, seconds, ...details }));
+    well = well && details.outcome !== 'failed';
   }
   return well;
 }

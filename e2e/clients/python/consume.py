@@ -204,11 +204,11 @@ def receiving(arguments, history, progress, ending):
 
 def consume(arguments, stop):
     history = History(arguments.history, arguments.name or client_name("consumer"))
-    told = {"kind": arguments.kind, "order": arguments.order, "max_attempts": arguments.max_attempts}
+    details = {"kind": arguments.kind, "order": arguments.order, "max_attempts": arguments.max_attempts}
     if arguments.sql:
-        told["sql"] = arguments.filter
+        details["sql"] = arguments.filter
     wants = arguments.wants or arguments.filter
-    history.start("python", VERSION, arguments.topic, arguments.group, wants, **told)
+    history.start("python", VERSION, arguments.topic, arguments.group, wants, **details)
     counters = ["received", "deliveries", "acknowledged", "receive_errors", "ack_errors"]
     with Progress(arguments.progress, counters, history.client) as progress:
         ending = Ending(arguments, stop)

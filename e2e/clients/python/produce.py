@@ -63,9 +63,9 @@ def message_for(topic, message_id, number, size):
 
 
 def send_one(producer, kind, history, progress, session, message_id, message):
-    told = kind.prepare(message, session)
+    details = kind.prepare(message, session)
     call = history.invoke(
-        "send", session=session, id=message_id, checksum=checksum(message.body), tag=message.tag, **told
+        "send", session=session, id=message_id, checksum=checksum(message.body), tag=message.tag, **details
     )
     progress.add("sent")
     producer.forget_tries()

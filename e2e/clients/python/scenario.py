@@ -22,22 +22,22 @@ class Play(threading.Thread):
         super().__init__(daemon=True)
         self._arguments = arguments
         self._name = name
-        self.told = {"outcome": "failed", "reason": f"hangs in the library after {LIMIT + HUNG} s"}
+        self.details = {"outcome": "failed", "reason": f"hangs in the library after {LIMIT + HUNG} s"}
 
     def run(self):
         scene = SCENES.get(self._name)
         if scene is None:
-            self.told = {"outcome": "failed", "reason": "this program does not know the scenario"}
+            self.details = {"outcome": "failed", "reason": "this program does not know the scenario"}
             return
         stage = Stage(self._arguments, self._name, LIMIT)
         try:
-            self.told = {"outcome": "ok", **(scene(stage) or {})}
+            self.details = {"outcome": "ok", **(scene(stage) or {})}
         except Unsupported as reason:
-            self.told = {"outcome": "unsupported", "reason": str(reason)}
+            self.details = {"outcome": "unsupported", "reason": str(reason)}
         except Failed as reason:
-            self.told = {"outcome": "failed", "reason": str(reason)}
+            self.details = {"outcome": "failed", "reason": str(reason)}
         except Exception as error:  # noqa: BLE001, every error is a result
-            self.told = {"outcome": "failed", "reason": f"{type(error).__name__}: {error}"}
+            self.details = {"outcome": "failed", "reason": f"{type(error).__name__}: {error}"}
         finally:
             stage.close()
 
@@ -50,8 +50,8 @@ def scenario(arguments):
         play = Play(arguments, name)
         play.start()
         play.join(LIMIT + HUNG)
-        told = dict(play.told)
+        details = dict(play.details)
         seconds = round(time.monotonic() - began, 2)
-        print(json.dumps({"scenario": name, "seconds": seconds, **told}), flush=True)
-        well = well and told["outcome"] != "failed"
+        print(json.dumps({"scenario": name, "seconds": seconds, **details}), flush=True)
+        well = well and details["outcome"] != "failed"
     return well

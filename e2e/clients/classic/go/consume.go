@@ -25,16 +25,16 @@ func consume(stop context.Context, a *arguments) error {
 	if err != nil {
 		return err
 	}
-	told := fields{"topic": a.topic, "protocol": "classic", "group": a.group, "order": a.order}
-	told["filter"] = cmp.Or(a.wants, a.filter)
+	details := fields{"topic": a.topic, "protocol": "classic", "group": a.group, "order": a.order}
+	details["filter"] = cmp.Or(a.wants, a.filter)
 	if a.broadcast {
 		// Each member of a broadcasting group must get everything, as if it were a group.
-		told["group"] = history.client
+		details["group"] = history.client
 	}
 	if a.maxAttempts > 0 {
-		told["max_attempts"] = a.maxAttempts
+		details["max_attempts"] = a.maxAttempts
 	}
-	if err := history.start(told); err != nil {
+	if err := history.start(details); err != nil {
 		return err
 	}
 	r := &receiving{arguments: a, history: history}

@@ -92,9 +92,9 @@ func exists(path string) bool {
 }
 
 func (s *sending) sendOne(session string, number int) {
-	message, told := s.message(session, number)
+	message, details := s.message(session, number)
 	hadNoRight := s.hasLostItsRight.Load()
-	call := s.history.invoke("send", told)
+	call := s.history.invoke("send", details)
 	s.progress.add("sent", 1)
 	result, err := stored(s.send(message))
 	end := fields{"tries": s.queues.takeTries(message)}
@@ -129,18 +129,18 @@ func (s *sending) message(session string, number int) (*primitive.Message, field
 		message.WithTag("even")
 	}
 	message.WithProperty("quarter", strconv.Itoa(number%4))
-	told := fields{"session": session, "id": id, "checksum": checksum(message.Body), "tag": message.GetTags()}
+	details := fields{"session": session, "id": id, "checksum": checksum(message.Body), "tag": message.GetTags()}
 	switch s.arguments.kind {
 	case "fifo":
 		message.WithShardingKey(session)
-		told["message_group"] = session
+		details["message_group"] = session
 	case "delay":
 		message.WithDelayTimeLevel(delayLevel)
-		told["deliver_at"] = time.Now().Add(levelDelay).UnixMilli()
+		details["deliver_at"] = time.Now().Add(levelDelay).UnixMilli()
 	case "transaction":
-		told["transaction"] = true
+		details["transaction"] = true
 	}
-	return message, told
+	return message, details
 }
 
 // decide rolls back every fourth message. Of the others, every third waits for the transaction check.

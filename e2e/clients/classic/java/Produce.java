@@ -67,11 +67,11 @@ final class Produce {
     }
 
     private void sendOne(Library.Sender sender, String session, long number) {
-        Json told = new Json().put("session", session);
-        Message message = message(session, number, told);
+        Json details = new Json().put("session", session);
+        Message message = message(session, number, details);
         // Until the first refusal, an earlier request of a refused send may have been stored.
         boolean hadNoRight = hasLostItsRight;
-        long call = history.invoke("send", told);
+        long call = history.invoke("send", details);
         progress.add("sent");
         try {
             SendResult result = Stage.stored(switch (type) {
@@ -98,20 +98,20 @@ final class Produce {
     }
 
     /** Also adds the fields of the message for the history. */
-    private Message message(String session, long number, Json told) {
+    private Message message(String session, long number, Json details) {
         String id = history.client + "-" + number;
         int size = number % 7 == 0 ? LARGE : arguments.whole("size", 256);
         byte[] body = (id + "\n" + id.repeat(size / id.length())).getBytes(StandardCharsets.UTF_8);
         Message message = new Message(arguments.topic(), number % 2 == 0 ? "even" : null, body);
         message.putUserProperty("quarter", Long.toString(number % 4));
-        told.put("id", id).put("checksum", History.checksum(body)).put("tag", message.getTags());
+        details.put("id", id).put("checksum", History.checksum(body)).put("tag", message.getTags());
         switch (type) {
             case "normal" -> { }
-            case "fifo" -> told.put("message_group", session);
-            case "transaction" -> told.put("transaction", true);
+            case "fifo" -> details.put("message_group", session);
+            case "transaction" -> details.put("transaction", true);
             case "delay" -> {
                 message.setDelayTimeLevel(DELAY_LEVEL);
-                told.put("deliver_at", System.currentTimeMillis() + DELAY);
+                details.put("deliver_at", System.currentTimeMillis() + DELAY);
             }
             default -> throw new IllegalArgumentException("there is no --type " + type);
         }
