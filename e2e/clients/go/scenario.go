@@ -50,7 +50,7 @@ func (reason unsupported) Error() string {
 
 // runScenarios runs scenarios one after the other and prints a JSON line for each. It returns whether none failed.
 func runScenarios(parsed *arguments) bool {
-	well := true
+	passed := true
 	for _, name := range parsed.names {
 		began := time.Now()
 		details := inTime(parsed, name)
@@ -61,9 +61,9 @@ func runScenarios(parsed *arguments) bool {
 			panic(err)
 		}
 		fmt.Fprintln(os.Stdout, string(line))
-		well = well && details["outcome"] != "failed"
+		passed = passed && details["outcome"] != "failed"
 	}
-	return well
+	return passed
 }
 
 func inTime(parsed *arguments, name string) facts {

@@ -17,12 +17,12 @@ final class Client {
             return;
         }
         Stop stop = new Stop();
-        AtomicBoolean well = new AtomicBoolean(true);
+        AtomicBoolean passed = new AtomicBoolean(true);
         List<Thread> threads = new ArrayList<>();
         for (Arguments arguments : parts) {
             Thread thread = new Thread(() -> {
                 if (!run(arguments, stop)) {
-                    well.set(false);
+                    passed.set(false);
                 }
             });
             thread.start();
@@ -33,7 +33,7 @@ final class Client {
         }
         System.out.flush();
         // halt() waits neither for the library's threads nor for the shutdown hook.
-        Runtime.getRuntime().halt(well.get() ? 0 : 1);
+        Runtime.getRuntime().halt(passed.get() ? 0 : 1);
     }
 
     private static boolean run(Arguments arguments, Stop stop) {

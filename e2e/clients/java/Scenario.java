@@ -37,15 +37,15 @@ final class Scenario {
 
     /** Returns whether none failed. */
     static boolean run(Arguments arguments) throws InterruptedException {
-        boolean well = true;
+        boolean passed = true;
         for (String name : arguments.names) {
             long began = System.nanoTime();
             Json details = inTime(arguments, name);
             String seconds = "%.2f".formatted((System.nanoTime() - began) / 1e9);
             System.out.println(new Json().put("scenario", name).put("seconds", Double.parseDouble(seconds)).putAll(details));
-            well = well && !details.has("outcome", "failed");
+            passed = passed && !details.has("outcome", "failed");
         }
-        return well;
+        return passed;
     }
 
     private static Json inTime(Arguments arguments, String name) throws InterruptedException {

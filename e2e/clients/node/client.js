@@ -129,8 +129,8 @@ async function main() {
   for (const signal of ['SIGTERM', 'SIGINT']) {
     process.on(signal, () => stop.abort());
   }
-  const well = await Promise.all(lines.map(parsed => run(parsed, stop.signal)));
-  process.exit(well.every(Boolean) ? 0 : 1);
+  const passed = await Promise.all(lines.map(parsed => run(parsed, stop.signal)));
+  process.exit(passed.every(Boolean) ? 0 : 1);
 }
 
 main();

@@ -28,7 +28,7 @@ async function play(parsed, name) {
 
 /** Resolves to true if none failed. */
 async function scenario(parsed) {
-  let well = true;
+  let passed = true;
   for (const name of parsed.names) {
     const began = performance.now();
     let timer;
@@ -40,9 +40,9 @@ async function scenario(parsed) {
     clearTimeout(timer);
     const seconds = Math.round((performance.now() - began) / 10) / 100;
     console.log(JSON.stringify({ scenario: name, seconds, ...details }));
-    well = well && details.outcome !== 'failed';
+    passed = passed && details.outcome !== 'failed';
   }
-  return well;
+  return passed;
 }
 
 module.exports = { scenario };

@@ -127,10 +127,10 @@ def main():
         signal.signal(number, lambda *_: stop.set())
     if len(lines) == 1:
         leave(0 if run(lines[0], stop) else 1)
-    well = [False] * len(lines)
+    passed = [False] * len(lines)
 
     def part(number):
-        well[number] = run(lines[number], stop)
+        passed[number] = run(lines[number], stop)
 
     threads = [threading.Thread(target=part, args=(number,), daemon=True) for number in range(len(lines))]
     for thread in threads:
@@ -139,7 +139,7 @@ def main():
         # Python handles signals only between waits of the main thread, so each wait is short.
         while thread.is_alive():
             thread.join(0.2)
-    leave(0 if all(well) else 1)
+    leave(0 if all(passed) else 1)
 
 
 def leave(code):

@@ -44,7 +44,7 @@ class Play(threading.Thread):
 
 def scenario(arguments):
     """Returns whether none failed."""
-    well = True
+    passed = True
     for name in arguments.names:
         began = time.monotonic()
         play = Play(arguments, name)
@@ -53,5 +53,5 @@ def scenario(arguments):
         details = dict(play.details)
         seconds = round(time.monotonic() - began, 2)
         print(json.dumps({"scenario": name, "seconds": seconds, **details}), flush=True)
-        well = well and details["outcome"] != "failed"
-    return well
+        passed = passed and details["outcome"] != "failed"
+    return passed

@@ -47,7 +47,7 @@ type stage struct {
 }
 
 // play prints a JSON line, and returns whether the scenario did not fail. Its clients end with the process.
-func play(a *arguments, scenario string) (well bool) {
+func play(a *arguments, scenario string) (passed bool) {
 	began, name := time.Now(), a.topic+"-"+scenario
 	s := &stage{
 		arguments: a, name: name, connection: connection{address: a.endpoints}, deadline: began.Add(limit),

@@ -16,7 +16,7 @@ final class Program {
     static void run(String[] words, Function<Connection, Library> start) {
         // Brokers on this machine accept at once, but a cold and busy process needs long to notice.
         System.setProperty("com.rocketmq.remoting.client.connect.timeout", "30000");
-        boolean well = false;
+        boolean passed = false;
         try {
             List<Arguments> parts = Arguments.parts(words);
             Connection connection = Connection.of(parts.get(0));
@@ -25,12 +25,12 @@ final class Program {
             loadClasses(connection);
             Library library = start.apply(connection);
             Stop stop = new Stop();
-            well = allAtOnce(parts, part -> run(library, part, stop));
+            passed = allAtOnce(parts, part -> run(library, part, stop));
         } catch (Exception problem) {
             System.err.println("clients/run: " + Problem.of(problem).text());
         }
         // halt() waits neither for the library's threads nor for the shutdown hook.
-        Runtime.getRuntime().halt(well ? 0 : 1);
+        Runtime.getRuntime().halt(passed ? 0 : 1);
     }
 
     /** The first request of a process takes seconds. Meanwhile, other threads would run into fixed timeouts. */

@@ -52,10 +52,10 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let well = runtime.block_on(all(lines, own));
+    let passed = runtime.block_on(all(lines, own));
     // Does not wait for long polls.
     runtime.shutdown_background();
-    if well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The library logs to standard error. This redirects it to a file, and returns the original standard error.
@@ -97,12 +97,12 @@ async fn all(lines: Vec<Arguments>, mut own: File) -> bool {
             done.map_err(|problem| format!("{:?} {} failed: {problem}", line.command, line.name))
         });
     }
-    let mut well = true;
+    let mut passed = true;
     while let Some(ended) = running.join_next().await {
         if let Err(problem) = ended.unwrap_or_else(|panic| Err(panic.to_string())) {
             let _ = writeln!(own, "rust: {problem}");
-            well = false;
+            passed = false;
         }
     }
-    well
+    passed
 }

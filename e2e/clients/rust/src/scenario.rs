@@ -15,16 +15,16 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether none failed.
 pub(crate) async fn run_all(arguments: &Arc<Arguments>) -> bool {
-    let mut well = true;
+    let mut passed = true;
     for name in &arguments.names {
         let began = Instant::now();
         let mut details = in_time(arguments, name).await;
         details.insert("scenario".to_owned(), json!(name));
         details.insert("seconds".to_owned(), json!((began.elapsed().as_secs_f64() * 100.0).round() / 100.0));
-        well &= details.get("outcome") != Some(&json!("failed"));
+        passed &= details.get("outcome") != Some(&json!("failed"));
         println!("{}", Value::Object(details));
     }
-    well
+    passed
 }
 
 async fn in_time(arguments: &Arc<Arguments>, name: &str) -> Fields {
