@@ -65,14 +65,14 @@ final class Smoke {
                 String body = StandardCharsets.US_ASCII.decode(message.getBody()).toString();
                 String messageId = missing.remove(body);
                 if (messageId != null) {
-                    judge(message, body, messageId);
+                    verify(message, body, messageId);
                 }
                 consumer.ack(message);
             }
         }
     }
 
-    private void judge(MessageView message, String body, String messageId) {
+    private void verify(MessageView message, String body, String messageId) {
         expect("message id", body, message.getMessageId().toString(), messageId);
         expect("tag", body, message.getTag().orElse(null), "smoke");
         expect("keys", body, List.copyOf(message.getKeys()), List.of(body));

@@ -8,7 +8,7 @@ const { newProducer, newSimpleConsumer } = require('./library');
 const MESSAGES = 10;
 const LIMIT_MS = 30000;
 
-function judge(message, body, messageId, run) {
+function verify(message, body, messageId, run) {
   const expected = {
     'message id': [message.messageId, messageId],
     tag: [message.tag, 'smoke'],
@@ -34,7 +34,7 @@ async function receiveAll(consumer, parsed, run, missing) {
     for (const message of await consumer.receive(parsed.batch, parsed.invisible * 1000)) {
       const body = message.body.toString();
       if (missing.has(body)) {
-        judge(message, body, missing.get(body), run);
+        verify(message, body, missing.get(body), run);
         missing.delete(body);
       }
       await consumer.ack(message);

@@ -44,11 +44,11 @@ def receive_all(consumer, arguments, run, bodies):
         for message in consumer.receive(arguments.batch, arguments.invisible):
             body = message.body.decode(errors="replace")
             if body in missing:
-                judge(message, body, missing.pop(body), run)
+                verify(message, body, missing.pop(body), run)
             consumer.ack(message)
 
 
-def judge(message, body, message_id, run):
+def verify(message, body, message_id, run):
     expected = {
         "message id": (message.message_id, message_id),
         "tag": (message.tag, "smoke"),

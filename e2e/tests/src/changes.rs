@@ -1,7 +1,7 @@
-//! Makes planned changes to a deployment while clients run, and finds out what each client has felt of each change.
+//! Makes planned changes to a deployment while clients run, and finds out how each change has affected each client.
 //!
 //! A change passes if no request fails, and if no client pauses much longer than in an undisturbed stretch of the same
-//! run. The history checker judges the whole run.
+//! run. The history checker checks the whole run.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -44,7 +44,7 @@ struct Stretch {
     /// Until every producer had another acknowledgement after the change.
     time: Range<Moment>,
     took: Duration,
-    /// Clients whose names begin like this are known to feel the change. Their figures are listed, but not judged.
+    /// Clients whose names begin like this are known to be disrupted. Their figures are listed, but not checked.
     excused: Option<&'static str>,
 }
 
@@ -126,31 +126,37 @@ impl<'w> Changes<'w> {
         Ok(())
     }
 
-    /// Does not judge what the clients with this prefix have felt of the last change.
+    /// Allows the last change to disrupt the clients with this prefix.
     pub(crate) fn excuse(&mut self, client: &'static str) {
         if let Some(last) = self.stretches.last_mut() {
             last.excused = Some(client);
         }
     }
 
-    /// Judges the changes, and removes the deployment.
+    /// Checks the changes, and removes the deployment.
     pub(crate) fn finish(self) -> Result<()> {
-        self.judge()?.remove()
+        self.check()?.remove()
     }
 
-    /// Stops the clients, prints a line for each change, and judges them.
-    pub(crate) fn judge(self) -> Result<Deployment<'w>> {
+    /// Stops the clients, prints a line for each change, and checks that no client was disrupted.
+    pub(crate) fn check(self) -> Result<Deployment<'w>> {
         let (report, histories) = self.traffic.finish(&Options::default())?;
         ensure_clean(&report, u64::from(5 * RATE))?;
         let precision = self.deployment.world().precision;
-        let mut felt = Vec::new();
+        let mut disruptions = Vec::new();
         for stretch in &self.stretches {
             log(stretch.describe(&histories));
-            felt.extend(
-                histories.iter().filter_map(|history| stretch.judge(history, &self.stretches[0], precision)),
+            disruptions.extend(
+                histories
+                    .iter()
+                    .filter_map(|history| stretch.disruption(history, &self.stretches[0], precision)),
             );
         }
-        ensure!(felt.is_empty(), "clients have felt the changes:\n    {}", felt.join("\n    "));
+        ensure!(
+            disruptions.is_empty(),
+            "the changes have disrupted clients:\n    {}",
+            disruptions.join("\n    ")
+        );
         Ok(self.deployment)
     }
 }
@@ -171,8 +177,8 @@ impl Stretch {
         line
     }
 
-    /// Says how this client has felt the change, if it has.
-    fn judge(&self, history: &History, undisturbed: &Self, precision: Precision) -> Option<String> {
+    /// How the change has disrupted this client, if it has.
+    fn disruption(&self, history: &History, undisturbed: &Self, precision: Precision) -> Option<String> {
         let client = Some(client_name(history))
             .filter(|client| self.excused.is_none_or(|excused| !client.starts_with(excused)))?;
         let failure =

@@ -72,7 +72,7 @@ async fn receive_all(
         for message in received.await.map_err(|error| error.to_string())? {
             let body = String::from_utf8_lossy(message.body()).into_owned();
             if let Some(id) = missing.remove(&body) {
-                judge(&message, &body, &id, run)?;
+                verify(&message, &body, &id, run)?;
             }
             consumer.ack(&message).await.map_err(|error| error.to_string())?;
         }
@@ -80,16 +80,16 @@ async fn receive_all(
     Ok(())
 }
 
-fn judge(message: &MessageView, body: &str, id: &str, run: &str) -> Result<(), String> {
+fn verify(message: &MessageView, body: &str, id: &str, run: &str) -> Result<(), String> {
     let properties = HashMap::from([("run".to_owned(), run.to_owned())]);
-    let judged = [
+    let checks = [
         ("message id", message.message_id() == id),
         ("tag", message.tag() == Some("smoke")),
         ("keys", message.keys() == [body]),
         ("properties", *message.properties() == properties),
         ("attempt", message.delivery_attempt() == 1),
     ];
-    match judged.iter().find(|(_, right)| !right) {
+    match checks.iter().find(|(_, right)| !right) {
         Some((name, _)) => Err(format!("{name} of {body} is wrong in {message:?}")),
         None => Ok(()),
     }

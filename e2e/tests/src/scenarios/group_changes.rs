@@ -50,7 +50,7 @@ fn run(world: &World) -> Result<()> {
     changes.finish()
 }
 
-/// The checker judges the order of each message group across both changes.
+/// The checker verifies the order of each message group across both changes.
 fn start_ordered_traffic(deployment: &Deployment<'_>) -> Result<Traffic> {
     let (topic, group) = ("steps".to_owned(), "in-order".to_owned());
     deployment.mainstay(&["topic", "create", &topic, "--type", "fifo", "--queues", "2"])?;

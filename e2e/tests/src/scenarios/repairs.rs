@@ -58,7 +58,7 @@ fn run(world: &World) -> Result<()> {
         deployment.wait_problem("Ready", "BrokersNotReady", &["orders-0-", "mainstay-broker:missing"])?;
         deployment.patch_spec(r#"{"image": "mainstay-broker:dev", "imagePullPolicy": "IfNotPresent"}"#)
     })?;
-    let deployment = changes.judge()?;
+    let deployment = changes.check()?;
     put_into_one_zone(&deployment)?;
     delete_owners(&deployment)?;
     deployment.remove()
