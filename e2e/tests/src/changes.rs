@@ -1,6 +1,6 @@
 //! Makes planned changes to a deployment while clients run, and finds out how each change has affected each client.
 //!
-//! A change passes if no request fails, and if no client pauses much longer than in an undisturbed stretch of the same
+//! A change passes if no request fails, and if no client pauses much longer than in an undisturbed period of the same
 //! run. The history checker checks the whole run.
 
 use std::ops::Range;
@@ -36,10 +36,10 @@ pub(crate) struct Changes<'w> {
     pub(crate) deployment: Deployment<'w>,
     traffic: Traffic,
     /// The first one is undisturbed.
-    stretches: Vec<Stretch>,
+    periods: Vec<Period>,
 }
 
-struct Stretch {
+struct Period {
     name: String,
     /// Until every producer had another acknowledgement after the change.
     time: Range<Moment>,
@@ -81,8 +81,8 @@ impl<'w> Changes<'w> {
         }
         let (began, so_far) = (Moment::now(), traffic.acknowledged()?);
         traffic.wait_acknowledged(so_far + u64::from(5 * main.rate.unwrap_or(RATE)), ROLLOUT)?;
-        let mut changes = Self { deployment, traffic, stretches: Vec::new() };
-        changes.end_stretch("undisturbed", began)?;
+        let mut changes = Self { deployment, traffic, periods: Vec::new() };
+        changes.end_period("undisturbed", began)?;
         Ok(changes)
     }
 
@@ -101,7 +101,7 @@ impl<'w> Changes<'w> {
         let (before, began) = (self.deployment.processes()?, Moment::now());
         change(&mut self.deployment).with_context(|| name.to_owned())?;
         self.deployment.wait_ready(CHANGE_TIMEOUT).with_context(|| name.to_owned())?;
-        self.end_stretch(name, began)?;
+        self.end_period(name, began)?;
         let after = self.deployment.processes()?;
         let found = match before.intersection(&after).count() {
             0 => Restarts::All,
@@ -112,23 +112,23 @@ impl<'w> Changes<'w> {
         Ok(())
     }
 
-    fn end_stretch(&mut self, name: &str, began: Moment) -> Result<()> {
+    fn end_period(&mut self, name: &str, began: Moment) -> Result<()> {
         let done = Moment::now();
         let took = done.since(began);
         log(format_args!("{name}: done in {:.1} s", took.as_secs_f64()));
         self.traffic.wait_all_acknowledged_after(done, Duration::from_secs(60))?;
         let end = Moment::now();
         // Removed pods may stop after their change, so no time is left out between two changes.
-        if let [_, .., last] = &mut self.stretches[..] {
+        if let [_, .., last] = &mut self.periods[..] {
             last.time.end = began;
         }
-        self.stretches.push(Stretch { name: name.to_owned(), time: began..end, took, excused: None });
+        self.periods.push(Period { name: name.to_owned(), time: began..end, took, excused: None });
         Ok(())
     }
 
     /// Allows the last change to disrupt the clients with this prefix.
     pub(crate) fn excuse(&mut self, client: &'static str) {
-        if let Some(last) = self.stretches.last_mut() {
+        if let Some(last) = self.periods.last_mut() {
             last.excused = Some(client);
         }
     }
@@ -144,12 +144,12 @@ impl<'w> Changes<'w> {
         ensure_clean(&report, u64::from(5 * RATE))?;
         let precision = self.deployment.world().precision;
         let mut disruptions = Vec::new();
-        for stretch in &self.stretches {
-            log(stretch.describe(&histories));
+        for period in &self.periods {
+            log(period.describe(&histories));
             disruptions.extend(
                 histories
                     .iter()
-                    .filter_map(|history| stretch.disruption(history, &self.stretches[0], precision)),
+                    .filter_map(|history| period.disruption(history, &self.periods[0], precision)),
             );
         }
         ensure!(
@@ -161,7 +161,7 @@ impl<'w> Changes<'w> {
     }
 }
 
-impl Stretch {
+impl Period {
     /// The time until the change was done, and the longest pause and the failed requests of each client.
     fn describe(&self, histories: &[History]) -> String {
         let mut line = format!("{:<36} {:>5.1} s", self.name, self.took.as_secs_f64());
