@@ -14,7 +14,7 @@ const GRID: u64 = 10_000;
 
 /// Which links of a node a move changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Direction {
     Out,
     In,
     Both,
@@ -35,10 +35,10 @@ pub(crate) enum Move {
     Restart(u8),
     Transfer { from: u8, to: u8 },
     Disconnect { node: u8, peer: u8 },
-    Cut { node: u8, way: Way },
+    Cut { node: u8, direction: Direction },
     CutPair { one: u8, other: u8 },
-    Hold { node: u8, way: Way },
-    Echo { node: u8, way: Way },
+    Hold { node: u8, direction: Direction },
+    Echo { node: u8, direction: Direction },
     Heal,
     DelayTicks(u8),
     StallDisk(u8),
@@ -173,13 +173,13 @@ impl World {
         }
         let nodes = self.nodes.len() as u8;
         for node in 0..nodes {
-            for way in [Way::Out, Way::In] {
-                self.offer(moves, Kind::Cut, Move::Cut { node, way });
-                self.offer(moves, Kind::Hold, Move::Hold { node, way });
-                self.offer(moves, Kind::Duplicate, Move::Echo { node, way });
+            for direction in [Direction::Out, Direction::In] {
+                self.offer(moves, Kind::Cut, Move::Cut { node, direction });
+                self.offer(moves, Kind::Hold, Move::Hold { node, direction });
+                self.offer(moves, Kind::Duplicate, Move::Echo { node, direction });
             }
             if nodes > 2 {
-                self.offer(moves, Kind::Cut, Move::Cut { node, way: Way::Both });
+                self.offer(moves, Kind::Cut, Move::Cut { node, direction: Direction::Both });
             }
             for other in node + 1..nodes {
                 self.offer(moves, Kind::Cut, Move::CutPair { one: node, other });
@@ -265,17 +265,17 @@ impl World {
                 let peer = self.nodes[peer as usize].id;
                 return self.step(node.into(), Event::Disconnected { peer });
             }
-            Move::Cut { node, way } => {
+            Move::Cut { node, direction } => {
                 self.spend(Kind::Cut);
-                self.set_links(node.into(), way, Pace::Down);
+                self.set_links(node.into(), direction, Pace::Down);
             }
-            Move::Hold { node, way } => {
+            Move::Hold { node, direction } => {
                 self.spend(Kind::Hold);
-                self.set_links(node.into(), way, Pace::Slow);
+                self.set_links(node.into(), direction, Pace::Slow);
             }
-            Move::Echo { node, way } => {
+            Move::Echo { node, direction } => {
                 self.spend(Kind::Duplicate);
-                self.set_links(node.into(), way, Pace::Echo);
+                self.set_links(node.into(), direction, Pace::Echo);
             }
             Move::CutPair { one, other } => {
                 self.spend(Kind::Cut);
@@ -318,12 +318,12 @@ impl World {
         Ok(())
     }
 
-    fn set_links(&mut self, node: usize, way: Way, pace: Pace) {
+    fn set_links(&mut self, node: usize, direction: Direction, pace: Pace) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            if way != Way::In {
+            if direction != Direction::In {
                 self.set_link(node, other, pace);
             }
-            if way != Way::Out {
+            if direction != Direction::Out {
                 self.set_link(other, node, pace);
             }
         }

@@ -3,7 +3,7 @@
 use mainstay_consensus::Mode;
 
 use crate::checks::Checked;
-use crate::moves::{Move, Way};
+use crate::moves::{Direction, Move};
 use crate::recovery::{pass_time, serving};
 use crate::scope::Pace;
 use crate::state_hash::StateHasher;
@@ -22,7 +22,7 @@ pub(crate) fn voted(world: &mut World, hasher: &mut StateHasher) -> Checked {
     world.make(Move::Advance, hasher)?;
     // The third node's answers to the pre-vote and to the vote are late.
     for what in [Move::Tick(1), Move::Deliver(0)] {
-        world.make(Move::Hold { node: 2, way: Way::Out }, hasher)?;
+        world.make(Move::Hold { node: 2, direction: Direction::Out }, hasher)?;
         world.make(what, hasher)?;
     }
     assert_eq!((world.in_flight.len(), world.nodes[2].hard.voted_epoch.candidate), (1, 2));
@@ -49,7 +49,7 @@ pub(crate) fn led(world: &mut World, hasher: &mut StateHasher) -> Checked {
 /// second are still in flight.
 pub(crate) fn committed_by_two(world: &mut World, hasher: &mut StateHasher) -> Checked {
     led(world, hasher)?;
-    for what in [Move::Hold { node: 0, way: Way::Out }, Move::Advance] {
+    for what in [Move::Hold { node: 0, direction: Direction::Out }, Move::Advance] {
         world.make(what, hasher)?;
     }
     let before = world.nodes[0].applied;
@@ -65,7 +65,7 @@ pub(crate) fn committed_by_two(world: &mut World, hasher: &mut StateHasher) -> C
 /// to the second are still in flight.
 pub(crate) fn acknowledged_by_one(world: &mut World, hasher: &mut StateHasher) -> Checked {
     led(world, hasher)?;
-    for what in [Move::StallDisk(0), Move::Hold { node: 0, way: Way::Out }, Move::Advance] {
+    for what in [Move::StallDisk(0), Move::Hold { node: 0, direction: Direction::Out }, Move::Advance] {
         world.make(what, hasher)?;
     }
     for what in [Move::CutPair { one: 0, other: 2 }, Move::Propose(0)] {
