@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 
 use super::ClassicApi;
 use super::dispatch;
-use super::exchange::{Ends, Failure, Request, Response, refuse};
+use super::exchange::{ConnectionEnds, Failure, Request, Response, refuse};
 use super::session::Outgoing;
 use super::session::Session;
 use crate::listen::Connection;
@@ -67,7 +67,7 @@ impl ClassicApi {
     pub(crate) async fn serve(self, connection: Connection) {
         let (peer, Ok(local)) = (connection.connect_info(), connection.local_addr()) else { return };
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-        let ends = Ends { client: canonical(peer.address), broker: canonical(local) };
+        let ends = ConnectionEnds { client: canonical(peer.address), broker: canonical(local) };
         let (session, outgoing) = Session::new(ends, peer.network, peer.connection());
         let (reader, writer) = tokio::io::split(connection);
         let done = CancellationToken::new();

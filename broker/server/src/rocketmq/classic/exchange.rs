@@ -24,12 +24,12 @@ const MAX_REMARK: usize = 600;
 
 /// The two ends of a client's connection. They identify it in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Ends {
+pub(super) struct ConnectionEnds {
     pub(super) client: SocketAddr,
     pub(super) broker: SocketAddr,
 }
 
-impl Ends {
+impl ConnectionEnds {
     /// For requests that no client has sent.
     pub(super) const NONE: Self = {
         let none = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -40,7 +40,7 @@ impl Ends {
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     pub(super) frame: Frame,
-    pub(super) ends: Ends,
+    pub(super) ends: ConnectionEnds,
     /// The authenticated user. `None` without access control.
     pub(super) user: Option<UserName>,
     pub(super) received: Instant,
@@ -57,7 +57,7 @@ impl Deref for Request {
 }
 
 impl Request {
-    pub(super) fn new(frame: Frame, ends: Ends, user: Option<UserName>) -> Self {
+    pub(super) fn new(frame: Frame, ends: ConnectionEnds, user: Option<UserName>) -> Self {
         Self { frame, ends, user, received: Instant::now(), connection: None }
     }
 

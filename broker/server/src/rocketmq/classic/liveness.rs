@@ -12,7 +12,7 @@ use tracing::info;
 
 use super::ClassicApi;
 use super::exchange::TIMEOUT;
-use super::exchange::{Ends, Failure, refuse};
+use super::exchange::{ConnectionEnds, Failure, refuse};
 
 /// RocketMQ's limit, which is four heartbeats.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,7 +32,7 @@ pub(super) struct Heartbeats(Mutex<HashMap<MemberId, LastHeard>>);
 struct LastHeard {
     at: Instant,
     /// A client has a connection to each broker group.
-    connections: HashMap<Ends, Instant>,
+    connections: HashMap<ConnectionEnds, Instant>,
 }
 
 impl LastHeard {
@@ -42,7 +42,7 @@ impl LastHeard {
 }
 
 impl Heartbeats {
-    pub(super) fn note(&self, member: MemberId, ends: Ends) {
+    pub(super) fn note(&self, member: MemberId, ends: ConnectionEnds) {
         let (mut known, now) = (self.0.lock(), Instant::now());
         let heard = known.entry(member).or_insert_with(|| LastHeard::new(now));
         heard.at = now;
@@ -51,7 +51,7 @@ impl Heartbeats {
     }
 
     /// Forgets a closed connection. Returns whether the member has another one.
-    pub(super) fn remains_after(&self, member: &MemberId, closed: Ends) -> bool {
+    pub(super) fn remains_after(&self, member: &MemberId, closed: ConnectionEnds) -> bool {
         self.0.lock().get_mut(member).is_some_and(|heard| {
             heard.connections.remove(&closed);
             !heard.connections.is_empty()

@@ -16,7 +16,7 @@ use mainstay_remoting::message::{DeliveredMessage, SentMessage, push_property};
 use mainstay_remoting::message::{properties, property};
 use mainstay_remoting::{Frame, response};
 
-use super::exchange::{Ends, Failure, Request, Response, refuse};
+use super::exchange::{ConnectionEnds, Failure, Request, Response, refuse};
 use crate::host::StoredMessage;
 use crate::memory::{AnswerReservation, FIELD_OVERHEAD};
 use crate::metrics::Volume;
@@ -232,7 +232,7 @@ impl MessageWriter<'_> {
             log_offset: log_offset(at.record),
             sys_flag: transaction | if message.encoding == Encoding::Zlib { COMPRESSED } else { 0 },
             born_at: message.born_at.0,
-            born_host: message.born_host.parse().unwrap_or(Ends::NONE.client),
+            born_host: message.born_host.parse().unwrap_or(ConnectionEnds::NONE.client),
             stored_at: at.stored_at.0,
             store_host: self.store_host,
             reconsume_times,
@@ -270,7 +270,7 @@ impl MessageWriter<'_> {
 }
 
 impl ClientApi {
-    pub(super) fn message_writer(&self, ends: Ends) -> MessageWriter<'_> {
+    pub(super) fn message_writer(&self, ends: ConnectionEnds) -> MessageWriter<'_> {
         MessageWriter {
             cluster: &self.inner.config.cluster,
             store_host: ends.broker,

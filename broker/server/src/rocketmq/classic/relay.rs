@@ -16,7 +16,7 @@ use tonic::metadata::MetadataMap;
 
 use super::ClassicApi;
 use super::dispatch;
-use super::exchange::{Ends, Failure, Handled, Request, Response};
+use super::exchange::{ConnectionEnds, Failure, Handled, Request, Response};
 use crate::memory::AnswerReservation;
 use crate::peers::{PeerChannel, clients};
 use crate::rocketmq::ClientApi;
@@ -176,8 +176,10 @@ fn to_wire(request: &Request) -> ForwardedRequest {
 
 fn from_wire(forwarded: &ForwardedRequest) -> Result<Request, WireError> {
     let address = |text: &str| text.parse().map_err(|_| WireError::Invalid("address"));
-    let ends =
-        Ends { client: address(&forwarded.client_address)?, broker: address(&forwarded.broker_address)? };
+    let ends = ConnectionEnds {
+        client: address(&forwarded.client_address)?,
+        broker: address(&forwarded.broker_address)?,
+    };
     let request = Request::new(Frame::decode(&forwarded.frame)?, ends, forwarded.user.parse().ok());
     let received = request.received.checked_sub(Duration::from_millis(forwarded.age_ms));
     Ok(Request { received: received.ok_or(WireError::Invalid("age_ms"))?, ..request })

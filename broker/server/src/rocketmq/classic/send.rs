@@ -20,7 +20,7 @@ use mainstay_remoting::message::{decode_batch, id_in_recall_handle, property, re
 use mainstay_remoting::{Frame, request, response};
 
 use super::dispatch::REPUBLISH;
-use super::exchange::{Ends, Failure, Handled, Request, ok, refuse};
+use super::exchange::{ConnectionEnds, Failure, Handled, Request, ok, refuse};
 use super::message::{Envelope, PRODUCER_GROUP, REGION, UNIQUE_KEY, decoded_bytes, illegal};
 use super::relay::Executor;
 use super::session::Session;
@@ -257,7 +257,7 @@ impl ClientApi {
         for message in messages {
             let mut record = BytesMut::new();
             Command::Publish(message.clone()).encode(&mut record);
-            let request = Request::new(Frame::new(REPUBLISH).with_body(record), Ends::NONE, None);
+            let request = Request::new(Frame::new(REPUBLISH).with_body(record), ConnectionEnds::NONE, None);
             let frame = self
                 .on_leader(self.inner.config.group, &request, &Republisher(self), None)
                 .await

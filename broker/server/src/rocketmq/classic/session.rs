@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::ClassicApi;
 use super::connection::Admission;
-use super::exchange::{Ends, Failure, Request, Response, refuse};
+use super::exchange::{ConnectionEnds, Failure, Request, Response, refuse};
 use super::offsets::CommitOrder;
 use crate::listen::{ConnectionHandle, Network};
 use crate::memory::Reservation;
@@ -46,7 +46,7 @@ pub(super) struct Identity {
 /// One connection.
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) ends: Ends,
+    pub(super) ends: ConnectionEnds,
     pub(super) network: Network,
     pub(super) connection: ConnectionHandle,
     pub(super) identity: Mutex<Identity>,
@@ -59,7 +59,7 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(
-        ends: Ends,
+        ends: ConnectionEnds,
         network: Network,
         connection: ConnectionHandle,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Outgoing>) {
@@ -110,10 +110,10 @@ impl Session {
 
 /// The connections whose clients have identified themselves.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<HashMap<Ends, Arc<Session>>>);
+pub(super) struct Sessions(Mutex<HashMap<ConnectionEnds, Arc<Session>>>);
 
 impl Sessions {
-    pub(super) fn remove(&self, ends: Ends) {
+    pub(super) fn remove(&self, ends: ConnectionEnds) {
         self.0.lock().remove(&ends);
     }
 

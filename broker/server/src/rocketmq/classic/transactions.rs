@@ -9,7 +9,7 @@ use mainstay_remoting::{Frame, request, response};
 
 use super::ClassicApi;
 use super::callbacks::client_call;
-use super::exchange::{Ends, Handled, Request, ok, refuse};
+use super::exchange::{ConnectionEnds, Handled, Request, ok, refuse};
 use super::message::PRODUCER_GROUP;
 use crate::host::StoredMessage;
 use crate::rocketmq::ClientApi;
@@ -57,14 +57,17 @@ impl ClientApi {
     pub(in crate::rocketmq) async fn check_classic_transaction(&self, half: StoredMessage) -> bool {
         let StoredMessage { mut publish, first, stored_at } = half;
         Codecs::CLASSIC.adapt(&mut publish);
-        let mut writer = self.message_writer(Ends::NONE);
+        let mut writer = self.message_writer(ConnectionEnds::NONE);
         writer.push(&publish, None, QueuedMessage { offset: QueueOffset(0), record: first, stored_at });
         let check = Frame::one_way(request::CHECK_TRANSACTION_STATE)
             .with("tranStateTableOffset", 0)
             .with("commitLogOffset", log_offset(first))
             .with("msgId", &publish.message_id)
             .with("transactionId", &publish.message_id)
-            .with("offsetMsgId", OffsetId { store_host: Ends::NONE.broker, log_offset: log_offset(first) })
+            .with(
+                "offsetMsgId",
+                OffsetId { store_host: ConnectionEnds::NONE.broker, log_offset: log_offset(first) },
+            )
             .with("topic", &publish.topic)
             .with("bname", self.own_broker_name())
             .with_body(writer.body);
