@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-type Made = Result<(OpenFile, u64), IoFailure>;
+type PreallocationResult = Result<(OpenFile, u64), IoFailure>;
 
 #[derive(Debug)]
 enum Task {
@@ -70,7 +70,7 @@ pub(crate) struct PreallocationThread {
     preallocator: Preallocator,
     status: Arc<SpaceStatus>,
     tasks: Option<Sender<Task>>,
-    made: Receiver<Made>,
+    made: Receiver<PreallocationResult>,
     /// A segment was requested and not taken yet.
     pending: bool,
     thread: Option<JoinHandle<()>>,
@@ -96,7 +96,7 @@ impl PreallocationThread {
     }
 
     /// The requested segment, if it is ready and large enough.
-    fn ready(&mut self, needed: u64) -> Option<Made> {
+    fn ready(&mut self, needed: u64) -> Option<PreallocationResult> {
         let made = self.made.try_recv().ok()?;
         self.pending = false;
         self.status.ready.store(false, Ordering::Relaxed);
@@ -117,7 +117,7 @@ impl Housekeeping for PreallocationThread {
         }
     }
 
-    fn take(&mut self, planned: u64, needed: u64) -> Made {
+    fn take(&mut self, planned: u64, needed: u64) -> PreallocationResult {
         if let Some(made) = self.ready(needed) {
             // A busy writer can fill a disk between two checks of the thread.
             self.status.update(&self.preallocator);
@@ -134,7 +134,7 @@ impl Housekeeping for PreallocationThread {
         }
     }
 
-    fn take_first(&mut self, capacity: u64) -> Made {
+    fn take_first(&mut self, capacity: u64) -> PreallocationResult {
         let made =
             self.ready(capacity).unwrap_or_else(|| Ok((self.preallocator.allocate(capacity)?, capacity)));
         self.status.update(&self.preallocator);
@@ -166,7 +166,7 @@ struct Worker {
     preallocator: Preallocator,
     status: Arc<SpaceStatus>,
     queue: Receiver<Task>,
-    results: Sender<Made>,
+    results: Sender<PreallocationResult>,
     /// Size of a requested segment for which there was no space yet.
     wanted: Option<u64>,
 }
