@@ -30,7 +30,7 @@ const OVERLAP: Duration = Duration::from_secs(5 * 60);
 /// The tokens that this broker knows. Clones share them.
 #[derive(Clone)]
 pub struct Tokens {
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<KnownTokens>>,
     file: PathBuf,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Debug for Tokens {
     }
 }
 
-struct Known {
+struct KnownTokens {
     /// The token in the file.
     current: Token,
     /// Other tokens, and until when they are accepted. The latest is the last.
@@ -51,7 +51,7 @@ impl Tokens {
     /// # Errors
     /// When the file contains no valid token. The error does not quote it.
     pub(crate) fn load(file: &Path) -> Result<Self, ConfigError> {
-        let known = Known { current: read(file)?, others: Vec::new() };
+        let known = KnownTokens { current: read(file)?, others: Vec::new() };
         Ok(Self { known: Arc::new(Mutex::new(known)), file: file.to_owned() })
     }
 
@@ -90,7 +90,7 @@ impl Tokens {
     }
 }
 
-impl Known {
+impl KnownTokens {
     fn all(&self, now: Instant) -> Vec<Token> {
         let others = self.others.iter().filter(|(_, until)| now < *until).map(|(token, _)| token);
         std::iter::once(&self.current).chain(others).cloned().collect()
@@ -153,12 +153,12 @@ mod tests {
         Token::new(text).unwrap()
     }
 
-    fn started_with(text: &str) -> Known {
-        Known { current: token(text), others: Vec::new() }
+    fn started_with(text: &str) -> KnownTokens {
+        KnownTokens { current: token(text), others: Vec::new() }
     }
 
     /// Every broker calls every other one.
-    fn call_each_other(brokers: &mut [Known], now: Instant) {
+    fn call_each_other(brokers: &mut [KnownTokens], now: Instant) {
         for caller in 0..brokers.len() {
             let tokens = brokers[caller].all(now);
             for (callee, broker) in brokers.iter_mut().enumerate() {
@@ -174,7 +174,7 @@ mod tests {
             // It has read the new token, and calls all brokers all the time.
             let operator = ["new", "old"].map(token);
             let mut now = Instant::now();
-            let mut pass = |brokers: &mut [Known], minutes: u64| {
+            let mut pass = |brokers: &mut [KnownTokens], minutes: u64| {
                 for _ in 0..minutes {
                     assert!(brokers.iter_mut().all(|broker| broker.accept(&operator, now)));
                     call_each_other(brokers, now);
