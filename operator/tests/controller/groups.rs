@@ -194,36 +194,36 @@ async fn a_group_is_removed_only_when_it_is_consumed_and_that_can_be_taken_back(
     wait_message(&api, "true of every").await;
     set_groups(&api, 2);
     (0..3).for_each(|ordinal| put_pod(&api, &second, ordinal));
-    let told = async |departure: Departure| {
+    let wait_announced = async |departure: Departure| {
         eventually(departure.as_str_name(), || {
             (first.addresses(0).groups.get(1)?.departure() == departure).then_some(())
         })
         .await;
     };
-    told(Departure::Staying).await;
+    wait_announced(Departure::Staying).await;
     api.put(SECOND_CLAIM, claim(1, Value::Null));
     let (mut copy, copy_path) = (claim(1, Value::Null), format!("{SECOND_CLAIM}-backup"));
     copy["metadata"]["name"] = json!("data-orders-1-0-backup");
     api.put(&copy_path, copy);
 
     set_groups(&api, 1);
-    told(Departure::Unrouted).await;
+    wait_announced(Departure::Unrouted).await;
     let checks = second.backlog_checks();
     eventually("it waits for the routes of clients", || (second.backlog_checks() > checks + 2).then_some(()))
         .await;
     second.set_backlog(Some("a late message"));
     wait_message(&api, "a late message").await;
-    told(Departure::Draining).await;
+    wait_announced(Departure::Draining).await;
     set_groups(&api, 2);
-    told(Departure::Staying).await;
+    wait_announced(Departure::Staying).await;
     set_groups(&api, 1);
-    told(Departure::Draining).await;
+    wait_announced(Departure::Draining).await;
     running.end().await;
     assert!(api.get(SECOND_SET).and(api.get(SECOND_CLAIM)).is_some());
 
     second.set_backlog(None);
     let running = Running::start(&api, first.port);
-    told(Departure::Unrouted).await;
+    wait_announced(Departure::Unrouted).await;
     for object in [SECOND_SET, SECOND_CLAIM, SECOND_GROUP] {
         eventually(object, || api.get(object).is_none().then_some(())).await;
     }

@@ -81,9 +81,9 @@ fn damage_volume(deployment: &Deployment<'_>) -> Result<()> {
 fn scale_down_to_damaged(deployment: &mut Deployment<'_>) -> Result<()> {
     deployment.patch_spec(r#"{"replicas": 1, "replication": {"mode": "None"}}"#)?;
     wait_until("the reason of the delay", ROLLOUT, || {
-        let is_told =
+        let is_reported =
             deployment.events()?.iter().any(|(_, note)| note.contains("the copy of orders-0-0 is needed"));
-        Ok((!is_told).then(|| "no event has it".into()))
+        Ok((!is_reported).then(|| "no event has it".into()))
     })?;
     ensure!(deployment.processes()?.len() == 3, "a pod with a good copy was deleted");
     Ok(())

@@ -58,8 +58,8 @@ async fn a_slow_disk() {
     create(&group, 0).await;
     let client = client(&group, 0);
     stall.set(true);
-    let told = refused(&client, "late", Code::MasterPersistenceTimeout).await;
-    assert!(told.contains("disk") && told.ends_with("outcome unknown"), "{told}");
+    let error = refused(&client, "late", Code::MasterPersistenceTimeout).await;
+    assert!(error.contains("disk") && error.ends_with("outcome unknown"), "{error}");
     stall.set(false);
     client.send_ok(vec![message("t", "in-time", "x")]).await;
     assert_eq!(drain(&client, 2).await, ["in-time", "late"], "stored late, but not lost");
@@ -80,8 +80,8 @@ async fn slow_replicas() {
     create(&group, 0).await;
     stall.set(true);
     for (node, id) in [(0, "at-leader"), (1, "at-follower")] {
-        let told = refused(&client(&group, node), id, Code::SlavePersistenceTimeout).await;
-        assert!(told.contains("replicas") && told.ends_with("outcome unknown"), "{told}");
+        let error = refused(&client(&group, node), id, Code::SlavePersistenceTimeout).await;
+        assert!(error.contains("replicas") && error.ends_with("outcome unknown"), "{error}");
     }
     stall.set(false);
     assert_eq!(drain(&client(&group, 1), 2).await, ["at-follower", "at-leader"], "stored late, but not lost");
@@ -103,8 +103,8 @@ async fn too_few_replicas() {
     until("the leader notices the loss", async || (!group.view(0).writable).then_some(())).await;
     let last = group.status(0).await.consensus.unwrap().last;
     for number in 0..5 {
-        let told = refused(&client, &format!("refused-{number}"), Code::HaNotAvailable).await;
-        assert!(told.contains("too few replicas") && told.ends_with("nothing was stored"), "{told}");
+        let error = refused(&client, &format!("refused-{number}"), Code::HaNotAvailable).await;
+        assert!(error.contains("too few replicas") && error.ends_with("nothing was stored"), "{error}");
     }
     assert_eq!(group.status(0).await.consensus.unwrap().last, last, "nothing was appended to the log");
     assert_eq!(code(&client.route("t").await.status), Code::Ok, "calls without writes still work");
@@ -131,8 +131,8 @@ async fn a_quorum_lost_while_a_message_is_replicated() {
     create(&group, 0).await;
     group.network.isolate(1).await;
     // The leader has not noticed the loss yet, so it appends the message to its log.
-    let told = refused(&client(&group, 0), "unknown", Code::HaNotAvailable).await;
-    assert!(told.contains("too few replicas") && told.ends_with("outcome unknown"), "{told}");
+    let error = refused(&client(&group, 0), "unknown", Code::HaNotAvailable).await;
+    assert!(error.contains("too few replicas") && error.ends_with("outcome unknown"), "{error}");
     group.network.heal(1);
     assert_eq!(drain(&client(&group, 0), 1).await, ["unknown"]);
 }
@@ -144,8 +144,8 @@ async fn lost_leadership() {
     let leader = group.leader().await;
     create(&group, leader).await;
     group.network.isolate(leader).await;
-    let told = refused(&client(&group, leader), "unknown", Code::ProxyTimeout).await;
-    assert!(told.contains("leadership was lost") && told.ends_with("outcome unknown"), "{told}");
+    let error = refused(&client(&group, leader), "unknown", Code::ProxyTimeout).await;
+    assert!(error.contains("leadership was lost") && error.ends_with("outcome unknown"), "{error}");
 }
 
 /// Makes `node` the leader of a group in which the operator orders elections.

@@ -64,7 +64,7 @@ async fn readers_get_all_messages_without_consuming_them() {
         let (mut status, mut ids, mut next) = (None, Vec::new(), None);
         while let Some(part) = stream.message().await.unwrap() {
             match part.content.unwrap() {
-                pull_message_response::Content::Status(told) => status = Some(told.code()),
+                pull_message_response::Content::Status(reported) => status = Some(reported.code()),
                 pull_message_response::Content::Message(message) => {
                     assert!(system(&message).body_digest.is_some());
                     ids.push(system(&message).message_id.clone());
