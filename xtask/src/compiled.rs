@@ -4,7 +4,7 @@
 //! other features or flags has another name, and a unit with newer sources is compiled again.
 //!
 //! Our own units come from one checkout only, the one whose source times are in the cache. Without those times cargo
-//! could take old code for new.
+//! could treat outdated code as fresh.
 
 mod sources;
 
@@ -260,7 +260,7 @@ fn bound_to_path(folder: &Path) -> Result<BTreeSet<String>> {
 fn copy(from: &Path, to: &Path, which: Units) -> Result<()> {
     let units = units(from, which)?;
     let hashes: BTreeSet<&str> = units.keys().filter_map(|unit| hash_of(unit)).collect();
-    // Fingerprints come last, because cargo takes a unit with a fingerprint for complete.
+    // Fingerprints come last, because cargo treats a unit with a fingerprint as complete.
     for part in ["build", "deps", FINGERPRINTS] {
         fs::create_dir_all(to.join(part)).with_context(|| format!("create {}", to.display()))?;
         let Ok(entries) = fs::read_dir(from.join(part)) else { continue };

@@ -23,7 +23,7 @@ pub(crate) const GROUP: &str = "billing";
 const AUDIT: &str = "audit";
 const RECEIVERS: usize = 4;
 const ALL: [usize; MEMBERS] = [0, 1, 2];
-/// If no message arrives for this time, the missing ones are taken for lost. It is longer than the visibility timeout
+/// If no message arrives for this time, the missing ones count as lost. It is longer than the visibility timeout
 /// of 10 s, after which messages come again.
 const DRAIN: Duration = Duration::from_secs(15);
 /// The same for scenarios that lose messages on purpose.

@@ -19,7 +19,7 @@ const WORKERS: usize = 3;
 const THREADS: &str = "4";
 /// Their tests run real brokers, whose leases expire if they cannot run for a while. All others have a low priority.
 const REAL_TIME_PACKAGES: [&str; 3] = ["mainstay-broker", "mainstay", "mainstay-fuzz"];
-/// A program that runs longer is taken for hung and killed.
+/// A program that runs longer counts as hung and is killed.
 const TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The slowest programs start first, so that none of them runs alone at the end.

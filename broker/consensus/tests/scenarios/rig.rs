@@ -200,7 +200,7 @@ impl Rig {
                 continue;
             }
             self.delivered += 1;
-            // An error is the receiver's business; tests check what it did.
+            // The receiver's errors are ignored; tests check what it did.
             let _ = self.step_quietly(to, event);
         }
     }

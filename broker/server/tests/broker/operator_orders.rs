@@ -171,7 +171,7 @@ async fn messages_after_a_damaged_batch_are_quarantined() {
     assert_eq!(records, 9, "the messages after the damaged batch: {:?}", status.quarantined);
 }
 
-/// Two replicas, of which the second leads, and the first has put `bodies` aside in a file of this name.
+/// Two replicas, of which the second leads, and the first has quarantined `bodies` in a file of this name.
 async fn group_with_quarantine(bodies: &[&str]) -> (Group, String) {
     let group = isolated_leader().await;
     for body in bodies {

@@ -82,7 +82,7 @@ async fn messages_flow_while_the_leader_gets_a_new_token_last() {
     replace_while_messages_are_sent(2).await;
 }
 
-/// Otherwise, long tokens would part the brokers as soon as one of them knows several.
+/// Otherwise, long tokens would disconnect the brokers as soon as one of them knows several.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_longest_tokens_fit_into_one_call() {
     let group = Group::start(Plan::single()).await;

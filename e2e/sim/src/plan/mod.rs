@@ -69,9 +69,9 @@ pub(crate) enum Fault {
     LoseVolume,
     /// An administrator removes a member, or adds a removed one again.
     ChangeMembers,
-    /// Somebody applies a spec with another replication mode.
+    /// A user applies a spec with another replication mode.
     ChangeMode,
-    /// Somebody applies a spec with another number of replicas. The pods that leave keep running.
+    /// A user applies a spec with another number of replicas. The pods that leave keep running.
     Scale,
     /// A broker refuses the credentials of the operators for a while.
     RefuseOperator,

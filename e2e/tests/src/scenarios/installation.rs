@@ -1,5 +1,5 @@
-//! The life of an installation, as docs/operations/install.md tells it: images from a registry, newer custom resource
-//! definitions, and an operator that is uninstalled and installed anew while messages flow.
+//! An installation as docs/operations/install.md describes it: images from a registry, newer custom resource
+//! definitions, and an operator that is uninstalled and reinstalled while messages flow.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,7 +18,7 @@ use crate::world::{Registry, SYSTEM, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "installation",
-    description: "nodes pull from a registry; the chart is upgraded, uninstalled and installed anew",
+    description: "nodes pull from a registry; the chart is upgraded, uninstalled and reinstalled",
     scope: Scope::Cluster,
     run,
 };

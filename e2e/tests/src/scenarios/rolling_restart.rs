@@ -28,8 +28,8 @@ const SPEC: &str = "  replicas: 3
 const CHANGE: &str = r#"{"config":{"limits.max_delay":"200h"}}"#;
 /// The languages besides Python.
 const LANGUAGES: [&str; 4] = ["java", "node", "go", "classic-java4"];
-/// The longest time that a client may be without an acknowledgement. A client that tries an address where nobody
-/// answers waits longer: 3 s with Java, up to 20 s with others.
+/// The longest time that a client may be without an acknowledgement. A client that tries an address that does not
+/// answer waits longer: 3 s with Java, up to 20 s with others.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
 fn run(world: &World) -> Result<()> {

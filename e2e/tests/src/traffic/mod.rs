@@ -118,7 +118,7 @@ impl Traffic {
         self.add(Client::producer(deployment, options, &deployment.endpoint(), &role, None)?)
     }
 
-    /// Adds a producer that knows nothing but the cluster IP of the clients' Service, for its whole life.
+    /// Adds a producer that knows nothing but the cluster IP of the clients' Service, and never learns another address.
     pub(crate) fn add_producer_with_one_address(
         &mut self,
         deployment: &Deployment<'_>,
