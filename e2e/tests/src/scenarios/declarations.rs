@@ -1,4 +1,4 @@
-//! Topics, consumer groups and users as resources: they are created, mended, refused with a reason, and deleted or not.
+//! Topics, consumer groups and users as resources: created, repaired, refused with a reason, and deleted or not.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "declarations",
-    description: "a Topic, a ConsumerGroup and a User are created, mended, refused, kept and deleted",
+    description: "a Topic, a ConsumerGroup and a User are created, repaired, refused, kept and deleted",
     scope: Scope::Namespace,
     run,
 };
@@ -36,7 +36,7 @@ fn run(world: &World) -> Result<()> {
     // Nothing tells the operator of this change.
     deployment.mainstay(&["user", "change", "shop", "--new-secret", "--admin"])?;
     refuse_changes(&deployment)?;
-    wait_until("the user to be mended", SOON, || {
+    wait_until("the user to be repaired", SOON, || {
         let rights = deployment.mainstay(&["user", "describe", "shop"])?;
         Ok((!rights.contains("topic:payments")).then_some(rights))
     })?;
