@@ -94,8 +94,9 @@ class Kind {
         Sent send(Producer producer, Message message, long number) throws ClientException {
             SendReceipt receipt = producer.send(message);
             Json which = new Json().put("id", id(message.getBody()));
-            return number % 3 != 0 ? new Sent(receipt, () -> { }) : new Sent(receipt, () -> recordOperation(history, "recall", which,
-                () -> producer.recallMessage(message.getTopic(), receipt.getRecallHandle())));
+            return number % 3 != 0 ? new Sent(receipt, () -> { })
+                : new Sent(receipt, () -> recordOperation(history, "recall", which,
+                    () -> producer.recallMessage(message.getTopic(), receipt.getRecallHandle())));
         }
     }
 

@@ -42,7 +42,8 @@ final class Scenario {
             long began = System.nanoTime();
             Json details = inTime(arguments, name);
             String seconds = "%.2f".formatted((System.nanoTime() - began) / 1e9);
-            System.out.println(new Json().put("scenario", name).put("seconds", Double.parseDouble(seconds)).putAll(details));
+            System.out.println(
+                new Json().put("scenario", name).put("seconds", Double.parseDouble(seconds)).putAll(details));
             passed = passed && !details.has("outcome", "failed");
         }
         return passed;

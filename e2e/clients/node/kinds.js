@@ -75,7 +75,8 @@ class Delay extends Normal {
 class Recall extends Delay {
   async after(producer, id, receipt) {
     if (numberIn(id) % 3 === 0) {
-      await this.recordOperation('recall', { id }, () => producer.recallMessage(this.parsed.topic, receipt.recallHandle));
+      await this.recordOperation('recall', { id },
+        () => producer.recallMessage(this.parsed.topic, receipt.recallHandle));
     }
   }
 }
