@@ -11,7 +11,7 @@ use mainstay_messaging::{Command, FeatureLevel, Outcome};
 use mainstay_record::{Batch, LogIndex, NodeId, Timestamp};
 use mainstay_storage::{Log, Snapshot, SnapshotStore, Space};
 
-use super::snapshot_transfer::SnapshotOffer;
+use super::snapshot_transfer::{SnapshotOffer, TransferFailure};
 
 pub struct Host {
     pub clock: Box<dyn Clock>,
@@ -126,7 +126,7 @@ pub struct SnapshotTransfer {
     pub store: SnapshotStore,
     pub snapshot: Snapshot,
     /// To be called when the follower has installed everything, or with the reason why it has not.
-    pub done: Box<dyn FnOnce(Result<(), String>) + Send>,
+    pub done: Box<dyn FnOnce(Result<(), TransferFailure>) + Send>,
 }
 
 impl fmt::Debug for SnapshotTransfer {

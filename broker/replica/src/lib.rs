@@ -45,10 +45,13 @@ pub use polls::{PropertyFilter, matches_filter};
 pub use proposals::AckTimeouts;
 pub use replica::Replica;
 pub use requested_membership::{ModeKind, RequestedMembership, RequestedMembershipError};
-pub use settings::{DRAIN_TIMEOUT, OpenLog, STEP_DOWN_TIMEOUT, Settings};
+pub use settings::{
+    DRAIN_TIMEOUT, MAX_TRANSACTION_CHECKS, OpenLog, STEP_DOWN_TIMEOUT, Settings, TRANSACTION_CHECK_INTERVAL,
+    TRANSACTION_CHECK_RETRY_DELAY,
+};
 pub use snapshot_transfer::{
-    SnapshotOffer, TransferContent, TransferError, TransferId, TransferReadError, TransferReader,
-    TransferStep,
+    SnapshotOffer, TransferContent, TransferError, TransferFailure, TransferId, TransferReadError,
+    TransferReader, TransferStep,
 };
 pub use startup::{JoiningReplica, ReadHandle, StartError, open};
 pub use stored_message::{StoredMessage, detach_body, read_message, read_messages};

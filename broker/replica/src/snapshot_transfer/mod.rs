@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 pub(super) use marker::{TransferMarker, UnfinishedTransfer};
 pub use reader::{TransferContent, TransferReadError, TransferReader};
 pub(super) use receive::IncomingTransfer;
+pub use send::TransferFailure;
 pub(super) use send::{OutgoingTransfers, TransferEnded};
 
 /// The log and the snapshot that a leader offers.

@@ -27,6 +27,18 @@ pub enum TransferReadError {
     SnapshotTooShort(u64),
 }
 
+impl TransferReadError {
+    /// Whether the next attempt would fail as well. Files that retention has deleted meanwhile do not count.
+    pub(super) const fn is_damage(&self) -> bool {
+        match self {
+            Self::Log(ReadError::NotFound { .. })
+            | Self::Snapshot(SnapshotError::Io(_))
+            | Self::LogTooShort(_) => false,
+            Self::Log(_) | Self::Snapshot(_) | Self::SnapshotTooShort(_) => true,
+        }
+    }
+}
+
 /// The contents of one transfer, in order. Every method blocks on the disk.
 #[derive(Debug)]
 pub struct TransferReader {
@@ -41,21 +53,24 @@ pub struct TransferReader {
 }
 
 impl TransferReader {
-    /// Opens the snapshot, so that a newer one cannot take it away during the transfer.
+    /// Opens the snapshot, so that a newer one cannot take it away during the transfer. Verifies it too, because the
+    /// follower would notice damage only after it has reset its log and received everything.
     ///
     /// # Errors
-    /// When the snapshot cannot be opened.
+    /// When the snapshot cannot be opened or is damaged.
     pub fn open(
         offer: &SnapshotOffer,
         log: Log,
         store: &SnapshotStore,
         snapshot: &Snapshot,
     ) -> Result<Self, TransferReadError> {
+        let reader = store.reader(snapshot)?;
+        reader.verify()?;
         Ok(Self {
             log,
             next: offer.log_base.last.index.next(),
             last: offer.snapshot_base.last.index,
-            snapshot: store.reader(snapshot)?,
+            snapshot: reader,
             offset: 0,
             bytes: snapshot.file_bytes,
         })

@@ -8,7 +8,7 @@ use mainstay_record::{Epoch, NodeId};
 use mainstay_storage::Snapshot;
 use tracing::{info, warn};
 
-use super::SnapshotOffer;
+use super::{SnapshotOffer, TransferReadError};
 use crate::host::SnapshotTransfer;
 use crate::input::Input;
 use crate::replica::Replica;
@@ -24,7 +24,17 @@ pub(crate) struct OutgoingTransfers {
 pub struct TransferEnded {
     to: NodeId,
     epoch: Epoch,
-    result: Result<(), String>,
+    result: Result<(), TransferFailure>,
+}
+
+/// Why a leader's transfer has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferFailure {
+    #[error(transparent)]
+    Read(#[from] TransferReadError),
+    /// The transfer could not start, the connection broke, or the follower refused it.
+    #[error("{0}")]
+    Aborted(String),
 }
 
 impl OutgoingTransfers {
@@ -50,7 +60,7 @@ impl Replica {
                     SnapshotTransfer { member, to, offer, log, store, snapshot, done: Box::new(done) };
                 self.outgoing_transfers.running.insert(to, self.jobs.send_snapshot(transfer));
             }
-            Err(error) => done(Err(error)),
+            Err(error) => done(Err(TransferFailure::Aborted(error))),
         }
     }
 
@@ -81,7 +91,12 @@ impl Replica {
         match result {
             Ok(()) => info!(group = %self.identity.group, %to, "follower has installed the snapshot"),
             Err(error) => {
-                warn!(group = %self.identity.group, %to, %error, "snapshot transfer to a follower failed")
+                warn!(group = %self.identity.group, %to, %error, "snapshot transfer to a follower failed");
+                if matches!(&error, TransferFailure::Read(error) if error.is_damage()) {
+                    // Another leader may have intact files. If there is none, a new snapshot replaces a damaged one.
+                    self.snapshots.request();
+                    self.step_down_if_unreadable(now);
+                }
             }
         }
     }

@@ -141,7 +141,7 @@ impl Jobs for RuntimeJobs {
         let task = self.runtime.spawn(async move {
             let SnapshotTransfer { member, to, offer, log, store, snapshot, done } = transfer;
             let sent = sender.send(&member, to, offer, log, store, snapshot).await;
-            done(sent.map_err(|error| error.to_string()));
+            done(sent.map_err(Into::into));
         });
         Box::new(AbortOnDrop(task.abort_handle()))
     }

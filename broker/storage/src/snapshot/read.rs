@@ -79,7 +79,7 @@ impl SnapshotReader {
     }
 
     /// Reads and verifies everything.
-    pub(super) fn verify(&self) -> Result<Snapshot, SnapshotError> {
+    pub fn verify(&self) -> Result<Snapshot, SnapshotError> {
         self.chunks().try_for_each(|chunk| chunk.map(drop))?;
         Ok(self.snapshot.clone())
     }

@@ -8,7 +8,7 @@ use mainstay_proto::replication as proto;
 use mainstay_proto::replication::refill_request::Part;
 use mainstay_proto::replication::replication_client::ReplicationClient;
 use mainstay_record::NodeId;
-use mainstay_replica::{TransferContent, TransferReadError, TransferReader};
+use mainstay_replica::{TransferContent, TransferFailure, TransferReadError, TransferReader};
 use mainstay_storage::{Log, Snapshot, SnapshotError, SnapshotReceiver, SnapshotStore};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -36,6 +36,15 @@ pub(crate) enum SendError {
     Refused(#[from] Status),
     #[error("the task that reads the log failed: {0}")]
     Reader(#[from] tokio::task::JoinError),
+}
+
+impl From<SendError> for TransferFailure {
+    fn from(error: SendError) -> Self {
+        match error {
+            SendError::Read(error) => Self::Read(error),
+            error => Self::Aborted(error.to_string()),
+        }
+    }
 }
 
 /// Sends snapshots to the other members of the group.

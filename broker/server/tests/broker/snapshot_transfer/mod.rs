@@ -352,16 +352,30 @@ async fn a_new_volume_receives_a_snapshot() {
     until_caught_up(&group, if newest == leader { behind } else { leader }, newest).await;
 }
 
+fn damage_snapshots(fs: &MemFileSystem) {
+    let folder = Path::new("/data/snapshot");
+    for name in fs.list(folder).unwrap() {
+        // A running broker may just have replaced the file.
+        let _ = fs.flip_bit(&folder.join(name), 700, 3);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_catches_up_although_the_leaders_snapshots_are_damaged() {
+    let (mut group, leader, behind) =
+        group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
+    damage_snapshots(&group.nodes[leader].fs);
+    group.start_node(behind).await;
+    until_caught_up(&group, behind, leader).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_an_intact_snapshot_does_not_start() {
     let (mut group, leader, behind) =
         group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
     let third = 3 - leader - behind;
     group.kill(third);
-    let folder = Path::new("/data/snapshot");
-    for name in group.nodes[third].fs.list(folder).unwrap() {
-        group.nodes[third].fs.flip_bit(&folder.join(name), 700, 3).unwrap();
-    }
+    damage_snapshots(&group.nodes[third].fs);
     let fs = Arc::new(group.nodes[third].fs.clone());
     let error = group.start_node_on(third, fs).await.unwrap_err().to_string();
     assert!(error.contains("no intact snapshot"), "{error}");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstay_consensus::Moment;
 use mainstay_record::{Batch, NodeId};
-use mainstay_replica::{Inputs, SnapshotOffer};
+use mainstay_replica::{Inputs, SnapshotOffer, TransferFailure};
 use mainstay_storage::SnapshotStore;
 
 use self::receiver::IncomingTransfer;
@@ -109,7 +109,7 @@ impl Transfers {
     /// Sends the next part after an answer.
     fn answered(&mut self, number: u64, answer: Result<(), String>, context: &mut Context<'_>) {
         let Some(at) = self.sending.iter().position(|sending| sending.number == number) else { return };
-        match answer.and_then(|()| self.sending[at].next_part(context)) {
+        match answer.map_err(TransferFailure::Aborted).and_then(|()| self.sending[at].next_part(context)) {
             Ok(true) => {}
             Ok(false) => self.sending.remove(at).end(Ok(())),
             Err(why) => self.sending.remove(at).end(Err(why)),
@@ -129,7 +129,7 @@ impl Transfers {
         let broken = |peer: NodeId, at: Moment| gone == Some(peer) || at <= now;
         for sending in self.sending.extract_if(.., |one| broken(one.to, one.times_out_at)) {
             put(sending.to, sending.number, Content::Cancelled, context);
-            sending.end(Err("the stream is broken".to_owned()));
+            sending.end(Err(TransferFailure::Aborted("the stream is broken".to_owned())));
         }
         for receiving in self.receiving.extract_if(.., |one| broken(one.from, one.times_out_at)) {
             receiving.abandon(inputs);

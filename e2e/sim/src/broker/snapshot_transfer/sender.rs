@@ -2,12 +2,12 @@
 
 use mainstay_consensus::Moment;
 use mainstay_record::NodeId;
-use mainstay_replica::{SnapshotTransfer, TransferContent, TransferReader};
+use mainstay_replica::{SnapshotTransfer, TransferContent, TransferFailure, TransferReader};
 
 use super::{Content, STREAM_TIMEOUT, put};
 use crate::broker::Context;
 
-type Done = Box<dyn FnOnce(Result<(), String>) + Send>;
+type Done = Box<dyn FnOnce(Result<(), TransferFailure>) + Send>;
 
 pub(super) struct OutgoingTransfer {
     pub(super) number: u64,
@@ -24,7 +24,7 @@ impl OutgoingTransfer {
         let reader = match TransferReader::open(&offer, log, &store, &snapshot) {
             Ok(reader) => reader,
             Err(error) => {
-                done(Err(error.to_string()));
+                done(Err(error.into()));
                 return None;
             }
         };
@@ -33,11 +33,11 @@ impl OutgoingTransfer {
     }
 
     /// Sends the next part. Returns false if the follower has installed everything.
-    pub(super) fn next_part(&mut self, context: &mut Context<'_>) -> Result<bool, String> {
+    pub(super) fn next_part(&mut self, context: &mut Context<'_>) -> Result<bool, TransferFailure> {
         if std::mem::replace(&mut self.ended, false) {
             return Ok(false);
         }
-        let content = match self.reader.read(context.plan.transfer_part).map_err(|error| error.to_string())? {
+        let content = match self.reader.read(context.plan.transfer_part)? {
             Some(TransferContent::Batches(batches)) => Content::Batches(batches),
             Some(TransferContent::Snapshot(bytes)) => Content::Snapshot(bytes),
             None => Content::End,
@@ -48,7 +48,7 @@ impl OutgoingTransfer {
         Ok(true)
     }
 
-    pub(super) fn end(self, result: Result<(), String>) {
+    pub(super) fn end(self, result: Result<(), TransferFailure>) {
         (self.done)(result);
     }
 }
