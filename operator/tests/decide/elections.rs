@@ -8,7 +8,7 @@ use mainstay_operator::group::decide::{
     action::Action,
     decide, election,
     memory::Memory,
-    observed::{Mode, Role},
+    observed::{Mode, Observed, Role},
 };
 
 use crate::groups::*;
@@ -144,19 +144,35 @@ fn too_few_replicas_block_a_sync_election_and_one_event_reports_it() {
     assert_eq!((orders(&again), events(&again)), (vec![], vec![]));
 }
 
+/// The member that gets the first order for an election while nothing changes.
+fn first_candidate(observed: &Observed, mut memory: Memory) -> Option<String> {
+    (11..30).find_map(|second| {
+        let decision = decide(observed, &memory, at(second * 1000));
+        memory = decision.memory.clone();
+        orders(&decision).pop().map(|(_, member, _)| member)
+    })
+}
+
 #[test]
 fn a_pair_gets_a_leader_although_its_new_voter_still_takes_itself_for_a_learner() {
-    let (mut observed, mut memory) = converged(SYNC, 2);
+    let (mut observed, memory) = converged(SYNC, 2);
     let restarted = observed.members[0].report.as_mut().expect("answers");
     (restarted.role, restarted.leader, restarted.serving) = (Role::Follower, None, false);
     restarted.membership_version += 1;
     observed.members[1].report = Some(report(7, Role::Learner));
-    let ordered = (10..30).find_map(|second| {
-        let decision = decide(&observed, &memory, at(second * 1000));
-        memory = decision.memory.clone();
-        orders(&decision).pop()
-    });
-    assert_eq!(ordered.map(|(_, member, _)| member).as_deref(), Some("orders-0-0"));
+    assert_eq!(first_candidate(&observed, memory).as_deref(), Some("orders-0-0"));
+}
+
+#[test]
+fn new_voters_that_have_not_received_their_membership_count_for_an_election() {
+    let (mut observed, memory) = converged(SYNC, 3);
+    let restarted = broker(&mut observed, 0);
+    (restarted.role, restarted.leader, restarted.serving) = (Role::Follower, None, false);
+    for ordinal in [1, 2] {
+        let new = broker(&mut observed, ordinal);
+        (new.role, new.leader, new.membership_version) = (Role::Learner, None, 0);
+    }
+    assert_eq!(first_candidate(&observed, memory).as_deref(), Some("orders-0-0"));
 }
 
 #[test]
@@ -166,13 +182,8 @@ fn two_of_three_elect_a_leader_while_the_third_is_being_replaced() {
     leader.voters.push(report(7, Role::Learner).node);
     leader.changing = true;
     stop(&mut observed, 1);
-    let mut memory = decide(&observed, &memory, at(10_000)).memory;
+    let memory = decide(&observed, &memory, at(10_000)).memory;
     let restarted = observed.members[0].report.as_mut().expect("answers");
     (restarted.role, restarted.leader, restarted.serving) = (Role::Follower, None, false);
-    let ordered = (11..30).find_map(|second| {
-        let decision = decide(&observed, &memory, at(second * 1000));
-        memory = decision.memory.clone();
-        orders(&decision).pop()
-    });
-    assert!(ordered.is_some(), "{memory:?}");
+    assert!(first_candidate(&observed, memory).is_some());
 }

@@ -157,6 +157,8 @@ fn choose<'a>(
     let (mode, needed) = (memory.voters.replication.mode, memory.voters.election_quorum());
     let voters: Vec<(&Member, &Report)> =
         observed.reports().filter(|(_, report)| memory.voters.includes(report)).collect();
+    let answering =
+        voters.len() + observed.reports().filter(|(_, report)| memory.voters.is_uninformed(report)).count();
     let kind = match mode {
         // Two campaigns have failed, so the replicas may reach the operator but not each other.
         Mode::Async if memory.failures >= 2 && highest_epoch(observed) != 0 => OrderKind::Promote,
@@ -164,10 +166,9 @@ fn choose<'a>(
         _ => OrderKind::Campaign,
     };
     match kind {
-        OrderKind::Campaign if voters.len() < needed => {
+        OrderKind::Campaign if answering < needed => {
             return Err(NoElection::Blocked(format!(
-                "{} of {} voters answer; an election needs {needed}",
-                voters.len(),
+                "{answering} of {} voters answer; an election needs {needed}",
                 memory.voters.replication.replicas
             )));
         }

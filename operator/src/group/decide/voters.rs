@@ -104,6 +104,11 @@ impl Voters {
         report.role.is_voter() && (self.nodes.is_empty() || self.contains(report.node))
     }
 
+    /// Whether this broker is a new voter that has not received its membership yet. It votes, but cannot be elected.
+    pub(super) fn is_uninformed(&self, report: &Report) -> bool {
+        report.role == Role::Learner && self.contains(report.node) && report.membership_version < self.version
+    }
+
     /// How many must have an entry before it is committed. Brokers that have left may still count in `min_in_sync`.
     pub fn write_quorum(&self) -> usize {
         let Replication { replicas, mode } = self.replication;
