@@ -4,13 +4,14 @@ use std::ffi::OsStr;
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
-use crate::error::{FolderError, IoContext};
-use crate::fs::{FileLock, FileSystem, make_folder, read_file, replace_file};
+use crate::error::{FolderError, IoContext, IoFailure};
+use crate::fs::{FileLock, FileSystem, make_folder, read_file, remove_if_there, replace_file, sync_parent};
 
 const FORMAT_VERSION: u32 = 1;
 const FORMAT_TEXT: &str = "mainstay data folder, format ";
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
+const ACCEPTED_LOSS_FILE: &str = "accept-data-loss";
 /// Names that may exist in a folder that is not a data folder yet.
 const HARMLESS: [&str; 3] = [LOCK_FILE, "format.tmp", "lost+found"];
 
@@ -38,6 +39,23 @@ impl DataFolder {
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Records an administrator's decision for the next start: the replica takes its log for complete and votes, although
+    /// it may lack acknowledged entries.
+    pub fn accept_data_loss(&self, fs: &dyn FileSystem) -> Result<(), IoFailure> {
+        replace_file(fs, &self.path.join(ACCEPTED_LOSS_FILE), &[]).map(drop)
+    }
+
+    pub fn is_data_loss_accepted(&self, fs: &dyn FileSystem) -> Result<bool, IoFailure> {
+        Ok(read_file(fs, &self.path.join(ACCEPTED_LOSS_FILE))?.is_some())
+    }
+
+    /// Removes the decision durably, so that it does not cover a later loss.
+    pub fn clear_accepted_data_loss(&self, fs: &dyn FileSystem) -> Result<(), IoFailure> {
+        let path = self.path.join(ACCEPTED_LOSS_FILE);
+        remove_if_there(fs, &path)?;
+        sync_parent(fs, &path)
     }
 }
 

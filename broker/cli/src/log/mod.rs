@@ -36,7 +36,7 @@ pub(crate) enum LogCommand {
         #[arg(long)]
         records: bool,
     },
-    /// Repair a log, so that the broker can start.
+    /// Repair a log, so that the broker can start or vote.
     Repair {
         #[command(flatten)]
         folder: DataArgs,
@@ -62,6 +62,10 @@ pub(crate) struct RepairArgs {
     /// replicas. Intact messages after the damage go into quarantine; `mainstay quarantine republish` sends them again.
     #[arg(long)]
     set_aside_damage: bool,
+    /// Let a recovering replica vote again from its next start, although it may lack acknowledged messages. Only for a
+    /// group that cannot elect a leader because another volume is lost for good.
+    #[arg(long)]
+    accept_data_loss: bool,
 }
 
 impl DataArgs {
@@ -95,6 +99,9 @@ pub(crate) fn run(command: LogCommand, format: Format) -> anyhow::Result<()> {
         }
         LogCommand::Repair { folder, how } => {
             let locked = folder.lock()?;
+            if how.accept_data_loss {
+                return accept_data_loss(&locked, format);
+            }
             let how = if how.cut_torn_tail { Repair::CutTornTail } else { Repair::MoveCorruptSuffix };
             run_repair(locked.path(), how, format)
         }
@@ -114,6 +121,13 @@ struct RepairJson {
     what: Vec<String>,
     /// Intact records after the damage, which are now in quarantine files.
     rescued_records: u64,
+}
+
+fn accept_data_loss(folder: &DataFolder, format: Format) -> anyhow::Result<()> {
+    folder.accept_data_loss(&RealFileSystem)?;
+    let sentence = "At its next start, this replica votes with the log that it has. Acknowledged messages that no \
+                    voting replica has are then lost.";
+    print_done(format, sentence, &RepairJson { done: "data loss accepted", ..RepairJson::default() })
 }
 
 const REPUBLISH: &str =

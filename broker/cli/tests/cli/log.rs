@@ -132,6 +132,21 @@ fn a_torn_tail_is_not_damage_and_can_be_cut() {
 }
 
 #[test]
+fn an_accepted_data_loss_is_recorded_for_the_next_start() {
+    let (data, _) = data_folder();
+    let is_accepted = || {
+        DataFolder::open(&RealFileSystem, data.path())
+            .unwrap()
+            .is_data_loss_accepted(&RealFileSystem)
+            .unwrap()
+    };
+    assert!(!is_accepted());
+    let (output, text) = run(&["repair", "--accept-data-loss"], data.path());
+    assert!(output.status.success() && text.contains("At its next start"), "{text}");
+    assert!(is_accepted());
+}
+
+#[test]
 fn batches_are_dumped() {
     let (data, _) = data_folder();
     let (output, text) = run(&["dump", "--from", "399", "--records"], data.path());
