@@ -71,3 +71,12 @@ pub enum TailFate {
     /// Keep it in files under `quarantine/` and report it: clients may have got acknowledgements for it.
     Quarantine,
 }
+/// The state of a replica's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskState {
+    Working,
+    /// It has no space for new messages.
+    Full,
+    /// A write has not been answered for seconds.
+    Hung,
+}

@@ -15,7 +15,7 @@ pub use batch::{
     BATCH_MAGIC, Batch, BatchBuilder, BatchError, BatchHeader, BatchKind, HEADER_LEN, MAX_BATCH_BYTES,
     Records,
 };
-pub use group::{Mode, Role, TailFate, majority};
+pub use group::{DiskState, Mode, Role, TailFate, majority};
 pub use ids::{
     EntryId, Epoch, GroupId, LogIndex, LogPosition, MAX_LOG_VALUE, NodeId, ParseIdError, RecordId,
 };

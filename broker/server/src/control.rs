@@ -12,9 +12,8 @@ use mainstay_proto::control::{
     OrderResponse, PromoteRequest, QuarantineStatus, SetAddressesRequest, StatusRequest, StatusResponse,
     StepDownRequest, StepDownResponse,
 };
-use mainstay_record::{Epoch, NodeId};
+use mainstay_record::{DiskState, Epoch, NodeId};
 use mainstay_replica::order_deadline;
-use mainstay_storage::{LogMetrics, Space};
 use tonic::{Request, Response, Status};
 
 use crate::admin::AdminService;
@@ -23,9 +22,6 @@ use crate::host::{self, GroupHandle, GroupView, OrderError, Role};
 use crate::membership::{self, ChangeError};
 use crate::peers::AddressBook;
 use crate::peers::replication::Directory;
-
-/// A write to the disk that takes longer than this is reported as a problem.
-const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
 
 /// Longest time that `StepDown` waits for the new leader.
 const MAX_STEP_DOWN_WAIT: Duration = Duration::from_secs(30);
@@ -80,8 +76,8 @@ impl ControlService {
         };
         response.problem = view.problem;
         let log = self.group.log_metrics();
-        response.set_disk(disk(&log));
-        let hung = log.hung_for(DISK_HUNG_AFTER);
+        response.set_disk(disk(log.disk_state()));
+        let hung = log.busy_for.filter(|_| log.disk_state() == DiskState::Hung);
         if let Some(busy) = hung.filter(|_| response.problem.is_empty()) {
             response.problem = format!("the disk has not answered for {} s", busy.as_secs());
         }
@@ -270,11 +266,11 @@ fn epoch(epoch: Epoch) -> proto::Epoch {
     proto::Epoch { number: epoch.number, candidate: epoch.candidate }
 }
 
-fn disk(log: &LogMetrics) -> proto::Disk {
-    match log.space {
-        _ if log.hung_for(DISK_HUNG_AFTER).is_some() => proto::Disk::Hung,
-        Space::Plenty => proto::Disk::Working,
-        Space::Low | Space::Scarce | Space::Exhausted => proto::Disk::Full,
+const fn disk(state: DiskState) -> proto::Disk {
+    match state {
+        DiskState::Working => proto::Disk::Working,
+        DiskState::Full => proto::Disk::Full,
+        DiskState::Hung => proto::Disk::Hung,
     }
 }
 
@@ -294,19 +290,5 @@ fn role(role: Role) -> proto::Role {
         Role::Leader => proto::Role::Leader,
         Role::Learner => proto::Role::Learner,
         Role::Fenced => proto::Role::Fenced,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_disk_that_is_full_and_hangs_counts_as_hung() {
-        let disk = |busy_for, space| disk(&LogMetrics { busy_for, space, ..LogMetrics::default() });
-        assert_eq!(disk(None, Space::Plenty), proto::Disk::Working);
-        assert_eq!(disk(None, Space::Low), proto::Disk::Full);
-        assert_eq!(disk(Some(DISK_HUNG_AFTER), Space::Low), proto::Disk::Hung);
-        assert_eq!(disk(Some(DISK_HUNG_AFTER), Space::Exhausted), proto::Disk::Full, "it waits for space");
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use mainstay_record::DiskState;
+
 use crate::preallocation::Space;
 
 /// The log's counters since it was opened.
@@ -31,7 +33,18 @@ pub struct LogMetrics {
     pub space: Space,
 }
 
+/// A disk that is busy for this long is reported as hung.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
+
 impl LogMetrics {
+    pub fn disk_state(&self) -> DiskState {
+        match self.space {
+            _ if self.hung_for(HUNG_AFTER).is_some() => DiskState::Hung,
+            Space::Plenty => DiskState::Working,
+            Space::Low | Space::Scarce | Space::Exhausted => DiskState::Full,
+        }
+    }
+
     /// How long the disk has been hanging, if that is at least `limit`. Waiting for disk space does not count: the log
     /// continues by itself once there is space, and a restart would not free any.
     pub fn hung_for(&self, limit: Duration) -> Option<Duration> {
@@ -42,6 +55,15 @@ impl LogMetrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_that_is_full_and_hangs_counts_as_hung() {
+        let state = |busy_for, space| LogMetrics { busy_for, space, ..LogMetrics::default() }.disk_state();
+        assert_eq!(state(None, Space::Plenty), DiskState::Working);
+        assert_eq!(state(None, Space::Low), DiskState::Full);
+        assert_eq!(state(Some(HUNG_AFTER), Space::Low), DiskState::Hung);
+        assert_eq!(state(Some(HUNG_AFTER), Space::Exhausted), DiskState::Full, "it waits for space");
+    }
 
     #[test]
     fn a_disk_that_waits_for_space_does_not_hang() {

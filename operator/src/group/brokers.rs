@@ -22,7 +22,7 @@ use super::{
     credentials::Credentials,
     decide::{
         action::{MembershipChange, NewMode},
-        observed::{Disk, Epoch, Mode, Moment, NodeId, Report, Role, Tail},
+        observed::{DiskState, Epoch, Mode, Moment, NodeId, Report, Role, Tail},
     },
     host::{Answer, BrokerRequest, CallError},
 };
@@ -212,9 +212,9 @@ fn report(answer: StatusResponse) -> Option<Report> {
     let reports_disk = answer.disk() != WireDisk::Unspecified;
     let disk = match answer.disk() {
         // Older brokers do not report it.
-        WireDisk::Working | WireDisk::Unspecified => Disk::Working,
-        WireDisk::Full => Disk::Full,
-        WireDisk::Hung => Disk::Hung,
+        WireDisk::Working | WireDisk::Unspecified => DiskState::Working,
+        WireDisk::Full => DiskState::Full,
+        WireDisk::Hung => DiskState::Hung,
     };
     let kind = match answer.mode() {
         WireMode::Async => SpecMode::Async,

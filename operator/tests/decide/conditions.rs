@@ -4,7 +4,7 @@ use mainstay_operator::group::decide::{
     action::Action,
     decide,
     memory::Memory,
-    observed::{Disk, Mode, Observed, PodState, Report},
+    observed::{DiskState, Mode, Observed, PodState, Report},
 };
 
 use crate::groups::*;
@@ -25,7 +25,7 @@ fn broker(observed: &mut Observed, ordinal: usize) -> &mut Report {
 #[test]
 fn a_full_disk_is_named_if_new_messages_are_refused() {
     let mut observed = led(SYNC, 3, 0, 1);
-    broker(&mut observed, 1).disk = Disk::Full;
+    broker(&mut observed, 1).disk = DiskState::Full;
     assert!(condition(&observed, "Writable").0, "the other replicas are enough");
     broker(&mut observed, 0).short_of_space = true;
     let (status, reason, message) = condition(&observed, "Writable");
@@ -46,14 +46,14 @@ fn a_disk_that_does_not_answer_counts_if_the_group_needs_it() {
         (Mode::Async, 2, 1, true),
     ] {
         let mut observed = led(mode, replicas, 0, 1);
-        broker(&mut observed, hung).disk = Disk::Hung;
+        broker(&mut observed, hung).disk = DiskState::Hung;
         let (status, reason, message) = condition(&observed, "Writable");
         assert_eq!(status, writable, "{mode:?} with {replicas} replicas: {message}");
         let named = reason == "DiskHung" && message.contains(&format!("orders-0-{hung}"));
         assert_eq!(named, !writable, "{reason}: {message}");
     }
     let mut observed = led(SYNC, 3, 0, 1);
-    broker(&mut observed, 1).disk = Disk::Hung;
+    broker(&mut observed, 1).disk = DiskState::Hung;
     observed.members[2].report = None;
     assert_eq!(condition(&observed, "Writable").1, "DiskHung", "only the leader can write");
 }

@@ -14,7 +14,7 @@ use mainstay_operator::group::decide::{
     decide,
     memory::Memory,
     observed::{
-        Disk, Epoch, Member, Mode, Moment, NodeId, Observed, Pod, PodState, Replication, Report, Role,
+        DiskState, Epoch, Member, Mode, Moment, NodeId, Observed, Pod, PodState, Replication, Report, Role,
     },
 };
 
@@ -46,7 +46,7 @@ pub(crate) fn report(node: u64, role: Role) -> Report {
         serving: false,
         writable: false,
         short_of_space: false,
-        disk: Disk::Working,
+        disk: DiskState::Working,
         membership_version: 1,
         kind: SpecMode::None,
         write_quorum: 1,

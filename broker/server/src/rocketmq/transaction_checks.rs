@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use mainstay_messaging::{Check, Command, HalfMessage, NoteChecks, QueueOffset, TopicName, TransactionId};
 use mainstay_proto::control::{AskProducersRequest, ProducerQuestion};
 use mainstay_proto::rocketmq::Resource;
+use mainstay_replica::{MAX_TRANSACTION_CHECKS, TRANSACTION_CHECK_INTERVAL, TRANSACTION_CHECK_RETRY_DELAY};
 use prost::Message as _;
 use tokio::time::MissedTickBehavior;
 use tonic::Request;
@@ -19,12 +20,6 @@ use super::message::stored_message;
 use super::producers::TransactionCheck;
 use crate::peers::clients;
 
-/// Interval at which the leader looks for due checks.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Pause after an error.
-const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// Half messages that are checked together at most.
-const MAX_CHECKS: usize = 64;
 /// Approximate limit for the bodies of half messages that are sent together, in bytes.
 const MAX_BODY_BYTES: usize = 16 << 20;
 /// How long another broker may take to ask its producers.
@@ -34,7 +29,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 impl ClientApi {
     /// Runs until the broker stops.
     pub(super) async fn run_transaction_checks(self) {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+        let mut ticks = tokio::time::interval(TRANSACTION_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -47,7 +42,7 @@ impl ClientApi {
                     Ok(_) => {}
                     Err(problem) => {
                         debug!(%problem, "cannot check half messages, will retry");
-                        tokio::time::sleep(RETRY_DELAY).await;
+                        tokio::time::sleep(TRANSACTION_CHECK_RETRY_DELAY).await;
                     }
                 }
             }
@@ -64,9 +59,9 @@ impl ClientApi {
         view.is_leader() && view.serving && !self.inner.stop.is_cancelled()
     }
 
-    /// Checks up to [`MAX_CHECKS`] due half messages and returns their number.
+    /// Checks up to [`MAX_TRANSACTION_CHECKS`] due half messages and returns their number.
     async fn check_due(&self) -> Result<usize, String> {
-        let due = self.inner.group.query_at(|state, now| state.due_checks(now, MAX_CHECKS));
+        let due = self.inner.group.query_at(|state, now| state.due_checks(now, MAX_TRANSACTION_CHECKS));
         let due = due.await.map_err(|error| error.to_string())?;
         let checked = due.len();
         let mut topics: BTreeMap<TopicName, Vec<HalfMessage>> = BTreeMap::new();

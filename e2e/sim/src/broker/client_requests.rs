@@ -7,11 +7,12 @@ use mainstay_consensus::Moment;
 use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::Expression;
 use mainstay_messaging::{
-    Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, Publish, QueueOffset, Receive,
+    Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, Publish, QueueOffset, Receive, TopicName,
 };
 use mainstay_record::RecordId;
 use mainstay_replica::{
-    Clock, Input as ReplicaInput, Poll, PropertyFilter, Proposal, ProposeError, ReceiveError, read_message,
+    Clock, Input as ReplicaInput, Poll, PropertyFilter, Proposal, ProposeError, ReceiveError, Seen,
+    Undelivered, read_message,
 };
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
@@ -30,7 +31,7 @@ type PendingDeliveries = Receiver<Result<Vec<Delivery>, ReceiveError>>;
 #[derive(Debug, Default)]
 pub(super) struct ClientRequests {
     proposals: Vec<(RequestId, PendingOutcomes)>,
-    polls: Vec<((RequestId, GroupName), PendingDeliveries)>,
+    polls: Vec<((RequestId, GroupName, TopicName), PendingDeliveries)>,
 }
 
 /// Removes and returns the answered requests. The answer is `None` if the replica has dropped the request.
@@ -67,7 +68,7 @@ impl Broker {
                 if context.plan.sql_filters { take_sql_filter(&mut receive, context.plan) } else { None };
             let (reply, answer) = oneshot::channel();
             let deadline = self.host.instant() + Duration::from_micros(wait);
-            self.client_requests.polls.push(((id, receive.group.clone()), answer));
+            self.client_requests.polls.push(((id, receive.group.clone(), receive.topic.clone()), answer));
             self.send(ReplicaInput::Receive(Poll { receive, property_filter, deadline, reply }));
         } else {
             let answer = self.propose(command, TIMEOUT);
@@ -121,13 +122,13 @@ impl Broker {
             };
             context.effects.push(Effect::Reply { request, reply });
         }
-        for ((request, group), answer) in answered(&mut self.client_requests.polls) {
+        for ((request, group, topic), answer) in answered(&mut self.client_requests.polls) {
             let reply = match answer {
                 Some(Ok(deliveries)) => {
                     if !deliveries.is_empty() {
                         self.note_answer(context);
                     }
-                    self.load(&group, &deliveries, context)
+                    self.load(&group, &topic, &deliveries, context)
                 }
                 Some(Err(ReceiveError::Refused(why))) => Reply::Done(Outcome::Refused(why)),
                 Some(Err(ReceiveError::Propose(error))) => refusal(&error, context),
@@ -148,18 +149,33 @@ impl Broker {
 
     /// Reads the messages of deliveries. Unreadable ones are delivered again, by another leader if there is one. As
     /// in a real broker, an answer for a FIFO consumer group ends at the first of them.
-    fn load(&self, group: &GroupName, deliveries: &[Delivery], context: &mut Context<'_>) -> Reply {
+    fn load(
+        &self,
+        group: &GroupName,
+        topic: &TopicName,
+        deliveries: &[Delivery],
+        context: &mut Context<'_>,
+    ) -> Reply {
         let (mut messages, mut is_damaged) = (Vec::new(), false);
-        for delivery in deliveries {
+        let (mut rest, mut unreadable) = (deliveries.iter(), Vec::new());
+        for delivery in rest.by_ref() {
             context.oracle.delivered(context.node, delivery.record.index);
             if let Some(message) = self.message(delivery.record) {
                 messages.push(ReceivedMessage { delivery: *delivery, message });
             } else {
+                unreadable.push(delivery.handle);
                 is_damaged |= delivery.record.index >= self.reader.log.first();
                 let metadata = self.reader.metadata.load();
                 if metadata.group(group.as_str()).is_some_and(|group| group.order == DeliveryOrder::Fifo) {
                     break;
                 }
+            }
+        }
+        let unloaded = rest.map(|delivery| delivery.handle).collect();
+        for (handles, seen) in [(unreadable, Seen::Maybe), (unloaded, Seen::Never)] {
+            if !handles.is_empty() {
+                let (group, topic) = (group.clone(), topic.clone());
+                self.send(ReplicaInput::GiveBack(Undelivered { group, topic, handles, seen }));
             }
         }
         let unreadable = deliveries.len() - messages.len();

@@ -6,10 +6,10 @@ use mainstay_crds::group::OrderKind;
 use mainstay_operator::group::decide::action::{MembershipChange, NewMode};
 use mainstay_operator::group::decide::observed as operator;
 use mainstay_operator::group::host::{Answer, BrokerRequest, CallError};
-use mainstay_record::{Epoch, NodeId};
+use mainstay_record::{DiskState, Epoch, NodeId};
 use mainstay_replica::{
-    GroupView, Input as ReplicaInput, ModeKind, OrderError, RequestedMembership, RequestedMembershipError,
-    Status, order_deadline,
+    Clock, GroupView, Input as ReplicaInput, ModeKind, OrderError, RequestedMembership,
+    RequestedMembershipError, Status, order_deadline,
 };
 use mainstay_storage::QuarantineFile;
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
@@ -130,8 +130,9 @@ impl Broker {
         for (call, mut waiting) in std::mem::take(&mut self.operator_calls.0) {
             let reply = match &mut waiting {
                 Waiting::Status(answer) => answer.try_recv().map(|status| {
+                    let disk = self.reader.log.metrics_at(self.host.instant()).disk_state();
                     let (view, tails) = (self.reader.view.borrow(), self.reader.log.quarantined());
-                    Ok(Answer::Report(Box::new(report(&status, &view, &tails))))
+                    Ok(Answer::Report(Box::new(report(&status, &view, disk, &tails))))
                 }),
                 Waiting::Order(answer, effect) => answer.try_recv().map(|answered| {
                     if answered.is_ok() {
@@ -184,7 +185,7 @@ fn tell_oracle(effect: OrderEffect, context: &mut Context<'_>) {
 }
 
 /// Converts a status to the report that the operator's decisions are based on.
-fn report(status: &Status, group: &GroupView, tails: &[QuarantineFile]) -> operator::Report {
+fn report(status: &Status, group: &GroupView, disk: DiskState, tails: &[QuarantineFile]) -> operator::Report {
     let view = status.consensus.as_ref();
     let of_view = |get: fn(&mainstay_consensus::View) -> Epoch| view.map_or(Epoch::ZERO, get);
     let members = |kind: MemberKind| -> Vec<NodeId> {
@@ -204,7 +205,7 @@ fn report(status: &Status, group: &GroupView, tails: &[QuarantineFile]) -> opera
         serving: group.serving,
         writable: group.writable,
         short_of_space: group.short_of_space,
-        disk: operator::Disk::Working,
+        disk,
         membership_version: view.map_or(0, |view| view.membership.version()),
         kind: view.map_or(SpecMode::None, |view| match view.membership.mode() {
             Mode::Async => SpecMode::Async,

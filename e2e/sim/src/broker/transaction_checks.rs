@@ -1,22 +1,15 @@
 //! Transaction checks: as in a real broker, the leader asks producers about half messages without a decision, and
 //! records that in the log.
 
-use std::time::Duration;
-
 use mainstay_consensus::Moment;
 use mainstay_messaging::{Check, Command, HalfMessage, NoteChecks, TopicKind, TopicName};
-use mainstay_replica::Input as ReplicaInput;
+use mainstay_replica::{
+    Input as ReplicaInput, MAX_TRANSACTION_CHECKS, TRANSACTION_CHECK_INTERVAL, TRANSACTION_CHECK_RETRY_DELAY,
+};
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
 use super::client_requests::{PendingOutcomes, TIMEOUT};
 use super::{Broker, Context, Effect};
-
-/// Time between two searches for due checks.
-const PERIOD: Duration = Duration::from_millis(200);
-/// Pause after a check could not be recorded.
-const PAUSE: Duration = Duration::from_secs(3);
-/// Most half messages of one round.
-const ROUND: usize = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct TransactionChecks {
@@ -42,7 +35,7 @@ impl TransactionChecks {
             Err(TryRecvError::Empty) => true,
             Ok(Ok(_)) => false,
             Ok(Err(_)) | Err(TryRecvError::Closed) => {
-                self.next_check = Some(now.plus(PAUSE));
+                self.next_check = Some(now.plus(TRANSACTION_CHECK_RETRY_DELAY));
                 false
             }
         });
@@ -59,13 +52,13 @@ impl Broker {
         if self.checks.next().is_none_or(|at| at > context.now) {
             return;
         }
-        self.checks.next_check = Some(context.now.plus(PERIOD));
+        self.checks.next_check = Some(context.now.plus(TRANSACTION_CHECK_INTERVAL));
         let view = self.reader.view.borrow().clone();
         if view.is_leader() && view.serving {
             let (reply, due) = oneshot::channel();
             self.checks.due = Some(due);
             self.send(ReplicaInput::Query(Box::new(move |state, now| {
-                let _ = reply.send(state.due_checks(now, ROUND));
+                let _ = reply.send(state.due_checks(now, MAX_TRANSACTION_CHECKS));
             })));
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use mainstay_crds::{BrokerGroupStatus, actions::GroupActions, cluster::Mode as SpecMode, group::Addresses};
-pub use mainstay_record::{Epoch, Mode, Moment, NodeId, Role};
+pub use mainstay_record::{DiskState, Epoch, Mode, Moment, NodeId, Role};
 
 use super::{pod_failure::FailureEvent, volumes::OutdatedClaim};
 
@@ -57,16 +57,6 @@ pub struct Tail {
     pub last_index: u64,
 }
 
-/// State of a broker's disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disk {
-    Working,
-    /// It has no space for new messages.
-    Full,
-    /// A write has not been answered for seconds.
-    Hung,
-}
-
 /// A broker's response to the rpc `Status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
@@ -87,7 +77,7 @@ pub struct Report {
     /// Its own disk, or those of replicas that it needs, have no space for new messages, so the broker refuses them
     /// while it leads.
     pub short_of_space: bool,
-    pub disk: Disk,
+    pub disk: DiskState,
     /// Version of the membership that it knows.
     pub membership_version: u64,
     /// The kind of mode in that membership, also with a single voter. `None` without a membership.

@@ -13,7 +13,7 @@ use mainstay_crds::{
 
 use super::{
     leader::{Leader, Leadership},
-    observed::{Disk, Member, Mode, Observed, Pod, Report, Role, refusal},
+    observed::{DiskState, Member, Mode, Observed, Pod, Report, Role, refusal},
     pod_failure,
     voters::Voters,
 };
@@ -217,13 +217,13 @@ fn writable(
 /// Why the group takes no new messages although the leader hears enough followers: disks hang or are full.
 fn disk_problem(observed: &Observed, leader: Leader<'_>, voters: &Voters) -> Option<(&'static str, String)> {
     let answering = || observed.reports().filter(|(_, report)| voters.includes(report));
-    let with = |disk: Disk| -> Vec<&str> {
+    let with = |disk: DiskState| -> Vec<&str> {
         answering()
             .filter(|(_, report)| report.disk == disk)
             .map(|(member, _)| member.name.as_str())
             .collect()
     };
-    let hung = with(Disk::Hung);
+    let hung = with(DiskState::Hung);
     let can_write = answering().count() - hung.len();
     if hung.contains(&leader.member) || (!hung.is_empty() && can_write < voters.write_quorum()) {
         let message = format!("the disk of {} does not answer", hung.join(", "));
@@ -232,7 +232,7 @@ fn disk_problem(observed: &Observed, leader: Leader<'_>, voters: &Voters) -> Opt
     if !leader.short_of_space {
         return None;
     }
-    let mut full = with(Disk::Full);
+    let mut full = with(DiskState::Full);
     if full.is_empty() {
         full.push(leader.member);
     }
@@ -269,8 +269,9 @@ fn failover_ready(observed: &Observed, voters: &Voters, leader: Option<Leader<'_
     }
     // A replica that receives a snapshot, or that may have lost acknowledged entries, reports that as a problem. Its
     // vote does not count, and it cannot lead.
-    let (able, unable): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|(_, report)| report.problem.is_empty() && report.disk != Disk::Full);
+    let (able, unable): (Vec<_>, Vec<_>) = others
+        .into_iter()
+        .partition(|(_, report)| report.problem.is_empty() && report.disk != DiskState::Full);
     if able.len() < needed {
         let names: Vec<&str> = unable.iter().map(|(member, _)| member.name.as_str()).collect();
         // The problem itself may contain the progress, which would change the condition all the time.
@@ -361,8 +362,8 @@ fn members(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) ->
 fn problem(report: &Report, is_wanted: bool, waits: Waits<'_>) -> Option<String> {
     let reported = match report.disk {
         _ if !report.problem.is_empty() => Some(report.problem.clone()),
-        Disk::Full => Some("its disk has no space for new messages".to_owned()),
-        Disk::Working | Disk::Hung => None,
+        DiskState::Full => Some("its disk has no space for new messages".to_owned()),
+        DiskState::Working | DiskState::Hung => None,
     };
     if report.role != Role::Learner {
         return reported;
