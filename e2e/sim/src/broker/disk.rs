@@ -54,8 +54,8 @@ impl Broker {
         self.disk.retry_at.and_then(|_| self.reader.log.written()).map(|(extent, _)| extent.last)
     }
 
-    pub(crate) fn has_quarantine(&self) -> bool {
-        !self.reader.log.quarantined().is_empty()
+    pub(crate) fn quarantined_bytes(&self) -> u64 {
+        self.reader.log.quarantined().iter().map(|file| file.bytes).sum()
     }
 
     fn begin_sync(&mut self, context: &mut Context<'_>) {

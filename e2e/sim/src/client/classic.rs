@@ -86,7 +86,7 @@ impl ClassicClient {
     fn plan_turn(&mut self, context: &mut Context<'_>) {
         self.turn += 1;
         if !self.is_member {
-            return self.join();
+            return self.join(context.plan.groups);
         }
         if !self.draining && context.rng.chance(30) {
             self.change(GroupChange::Leave { client: self.id() });
@@ -112,7 +112,8 @@ impl ClassicClient {
         self.calls.push_back(Call::Pull(group(GROUP), queues[self.turn % queues.len()].clone()));
     }
 
-    fn join(&mut self) {
+    /// Creates what is missing, and joins. Every broker group gets the same share of the queues.
+    fn join(&mut self, groups: u32) {
         self.propose(Command::CreateGroup(CreateGroup {
             name: group(GROUP),
             start: StartPosition::Earliest,
@@ -121,7 +122,7 @@ impl ClassicClient {
             retry: RetryPolicy::default(),
         }));
         for (name, queues) in [(topic(TOPIC), QUEUES), (TopicName::retry_topic_of(&group(GROUP)), 1)] {
-            let queues = QueueCount::new(queues).unwrap_or_else(|error| panic!("{error}"));
+            let queues = QueueCount::new(queues * groups).unwrap_or_else(|error| panic!("{error}"));
             self.propose(Command::CreateTopic(CreateTopic { name, kind: TopicKind::Mixed, queues }));
         }
         let member =

@@ -3,6 +3,7 @@
 //! The first violation ends the run. Each check has a name, so that tests with a planted bug can see which check caught
 //! it.
 
+mod losses;
 mod replica;
 mod statistics;
 
@@ -58,6 +59,8 @@ pub(crate) struct Oracle {
     durable_counts: bool,
     /// The entries of all truncated prefixes.
     deleted_prefixes: BTreeSet<EntryId>,
+    /// The entries that faults beyond the guarantees of the mode may have taken from the whole group.
+    forfeited: BTreeSet<EntryId>,
     pub(crate) async_mode: bool,
     /// A promotion was forced, or a group has returned to mode Async in mid-change, so tails may be truncated.
     pub(crate) forced: bool,
@@ -79,6 +82,7 @@ impl Oracle {
             replicas: BTreeMap::new(),
             durable_counts,
             deleted_prefixes: BTreeSet::new(),
+            forfeited: BTreeSet::new(),
             async_mode,
             forced: false,
             may_lose_committed: false,
@@ -355,26 +359,6 @@ impl Oracle {
         self.forced || self.may_lose_committed
     }
 
-    /// A replica has lost its log.
-    pub(crate) fn log_lost(&mut self, node: NodeId) {
-        self.replicas.entry(node).or_default().log_lost();
-    }
-
-    /// A new group replaces the old one. Its epochs start again.
-    pub(crate) fn new_group(&mut self) {
-        self.highest_served = Epoch::ZERO;
-    }
-
-    /// A replica may have lost acknowledged entries.
-    pub(crate) fn lost_entries(&mut self, node: NodeId) {
-        self.replicas.entry(node).or_default().may_lack_entries = true;
-    }
-
-    /// The replica has all entries again.
-    pub(crate) fn caught_up(&mut self, node: NodeId) {
-        self.replicas.entry(node).or_default().may_lack_entries = false;
-    }
-
     /// Whether the replica `other` has the whole log of `node`, where a commit may rely on it.
     pub(crate) fn has_copy(&self, other: NodeId, node: NodeId) -> bool {
         let (Some(other), Some(replica)) = (self.replicas.get(&other), self.replicas.get(&node)) else {
@@ -396,9 +380,9 @@ impl Oracle {
         Ok(log)
     }
 
-    /// The batches of truncated prefixes that are not part of this log.
-    pub(crate) fn deleted_prefixes(&self, log: &BTreeSet<EntryId>) -> Vec<Batch> {
-        let elsewhere = self.deleted_prefixes.difference(log);
+    /// The batches that may be missing from this log: truncated prefixes of divergent logs, and losses beyond the guarantees.
+    pub(crate) fn excused_batches(&self, log: &BTreeSet<EntryId>) -> Vec<Batch> {
+        let elsewhere = self.deleted_prefixes.union(&self.forfeited).filter(|id| !log.contains(id));
         elsewhere.filter_map(|id| Batch::decode(&self.written.get(id)?.bytes).ok()).collect()
     }
 

@@ -36,6 +36,8 @@ pub struct Statistics {
     pub unreplicated_leaders: u64,
     /// Power cuts of a single node with flush Async.
     pub unsynced_power_cuts: u64,
+    /// Power cuts with flush Async that may have lost acknowledged messages.
+    pub lost_flush_windows: u64,
     pub lost_logs: u64,
     pub lost_volumes: u64,
     /// New volumes whose replica became a voter and has caught up.
@@ -62,15 +64,16 @@ pub struct Statistics {
     pub deduplicated: u64,
     /// Records that brought newer metadata to another broker group.
     pub metadata_syncs: u64,
-    /// Groups that can never elect a leader again, because a disk was lost during a snapshot transfer to another
-    /// replica.
-    pub unelectable: u64,
+    /// Groups that needed an administrator to elect a leader, because a volume was lost while others were recovering.
+    pub accepted_data_losses: u64,
     /// Groups whose disks have a limited size.
     pub limited_disks: u64,
     /// Requests that were refused because the disks lacked space.
     pub refused_for_space: u64,
     /// Groups that filled their limited disks, and had space again at the end.
     pub space_recoveries: u64,
+    /// Those of them that got their space from expired messages alone.
+    pub recoveries_by_expiry: u64,
     /// Messages that classic consumers sent back.
     pub classic_retries: u64,
 }
@@ -99,6 +102,7 @@ impl Statistics {
         self.feature_upgrades += other.feature_upgrades;
         self.unreplicated_leaders += other.unreplicated_leaders;
         self.unsynced_power_cuts += other.unsynced_power_cuts;
+        self.lost_flush_windows += other.lost_flush_windows;
         self.lost_logs += other.lost_logs;
         self.lost_volumes += other.lost_volumes;
         self.replaced_volumes += other.replaced_volumes;
@@ -115,10 +119,11 @@ impl Statistics {
         self.transaction_checks += other.transaction_checks;
         self.deduplicated += other.deduplicated;
         self.metadata_syncs += other.metadata_syncs;
-        self.unelectable += other.unelectable;
+        self.accepted_data_losses += other.accepted_data_losses;
         self.limited_disks += other.limited_disks;
         self.refused_for_space += other.refused_for_space;
         self.space_recoveries += other.space_recoveries;
+        self.recoveries_by_expiry += other.recoveries_by_expiry;
         self.classic_retries += other.classic_retries;
     }
 

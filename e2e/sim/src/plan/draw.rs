@@ -60,6 +60,7 @@ impl Plan {
             sync_time: rng.pick(&[1, 5, 40, 200]) * MILLI,
             report_lag: rng.pick(&[0, 1, 30]) * MILLI,
             faults,
+            damages_snapshots: false,
             fault_gap: rng.pick(&[500, 1500, 4000]) * MILLI,
             chaos: rng.between(12, 40) * SECOND,
             max_lost_disks,
@@ -128,6 +129,10 @@ impl Plan {
             }
             plan.draw_operations(&mut separate);
             plan.draw_classic_clients(&mut separate);
+            plan.damages_snapshots = separate.chance(250);
+            plan.draw_expiry(&mut separate);
+            plan.draw_flush_window_losses(&mut separate);
+            plan.draw_damage(&mut separate);
         }
         match bug {
             Some(Bug::KeepDeletedTopics) => plan.add_group(),
@@ -216,10 +221,34 @@ impl Plan {
     /// need correct clocks and disk space.
     fn draw_classic_clients(&mut self, rng: &mut Rng) {
         let keeps_messages = self.retention.max_age_ms.is_none() && self.disk_capacity.is_none();
-        let fits =
-            self.groups == 1 && self.upgraded_at == Some(0) && !self.faults.contains(&Fault::ClockJump);
+        let fits = self.upgraded_at == Some(0) && !self.faults.contains(&Fault::ClockJump);
         if fits && keeps_messages && rng.chance(600) {
             self.classic_clients = 3;
+        }
+    }
+
+    /// Adds damage to some groups that lose volumes but have no replica to spare: see [`Self::draw_membership_changes`].
+    fn draw_damage(&mut self, rng: &mut Rng) {
+        let has_no_spare = survivable_disk_losses(self.kind, &self.membership) == 0;
+        if rng.chance(500) && has_no_spare && self.faults.contains(&Fault::LoseVolume) {
+            self.faults.push(Fault::Damage);
+        }
+    }
+
+    /// Lets some limited disks depend on retention by age, which needs correct clocks.
+    fn draw_expiry(&mut self, rng: &mut Rng) {
+        if rng.chance(200) && self.disk_capacity.is_some() && !self.faults.contains(&Fault::ClockJump) {
+            self.retention = Retention { max_age_ms: Some(rng.pick(&[10_000, 20_000])), max_bytes: None };
+        }
+    }
+
+    /// Adds power cuts that may lose acknowledged messages. Afterwards an election needs every replica, so no volume may
+    /// be lost. The metadata of several groups must not be lost either.
+    fn draw_flush_window_losses(&mut self, rng: &mut Rng) {
+        let has_metadata_of_others = self.groups > 1;
+        let keeps_volumes = self.max_lost_disks == 0 && !self.faults.contains(&Fault::LoseLog);
+        if rng.chance(600) && self.flush != Flush::Sync && keeps_volumes && !has_metadata_of_others {
+            self.faults.push(Fault::LoseFlushWindow);
         }
     }
 

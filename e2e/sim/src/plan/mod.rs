@@ -61,6 +61,8 @@ pub(crate) enum Fault {
     LoseUnreplicated,
     /// With flush Async, a node loses its power, while no other node has lost data.
     PowerCutUnsynced,
+    /// With flush Async, all nodes lose their power, or one node of a group in which one copy commits.
+    LoseFlushWindow,
     /// A node loses its log and snapshots, but keeps its other files.
     LoseLog,
     /// A follower is down for so long that the leader may have truncated the entries that it needs.
@@ -124,6 +126,8 @@ pub(crate) struct Plan {
     /// Longest time from the end of an fdatasync until the replica is notified.
     pub(crate) report_lag: Time,
     pub(crate) faults: Vec<Fault>,
+    /// [`Fault::Damage`] hits snapshots instead of log segments.
+    pub(crate) damages_snapshots: bool,
     pub(crate) fault_gap: Time,
     /// The length of the phase with faults.
     pub(crate) chaos: Time,
@@ -200,12 +204,14 @@ impl Plan {
     /// The plan of another group in the same cluster. It has its own replication and faults, but the same metadata.
     pub(crate) fn for_other_group(&self, group: GroupId, rng: &mut Rng) -> Self {
         let plan = Self::draw(None, self.bug, rng);
+        // Only a metadata group with limited disks has topics and consumer groups that suit them.
+        let disk_capacity = plan.disk_capacity.filter(|_| self.disk_capacity.is_some());
         Self {
             group,
             groups: self.groups,
             topics: self.topics.clone(),
             max_attempts: self.max_attempts,
-            disk_capacity: None,
+            disk_capacity,
             classic_clients: 0,
             chaos: self.chaos,
             producer_gap: plan.producer_gap.max(self.producer_gap),
@@ -232,6 +238,11 @@ impl Plan {
 
     pub(crate) fn members(&self) -> usize {
         self.membership.members().len()
+    }
+
+    /// Whether the disks are limited, and only the age of messages frees space.
+    pub(crate) const fn frees_space_by_age_only(&self) -> bool {
+        self.disk_capacity.is_some() && self.retention.max_bytes.is_none()
     }
 
     /// Whether a failover may truncate acknowledged messages.

@@ -3,7 +3,7 @@
 //! A node whose vote does not count, because it has not caught up after a loss, counts as a node with lost data, too. So
 //! does a new replica until it has replaced the lost one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mainstay_storage::{FileSystem, Flush, MemFileSystem, Operation};
 
@@ -50,6 +50,39 @@ impl World {
         (!candidates.is_empty()).then(|| self.rng.pick(&candidates))
     }
 
+    /// Corrupts a log segment or a snapshot: a flipped bit, a sector with the content of another one, or a zeroed sector.
+    pub(super) fn damage(&mut self) {
+        let Some(node) = self.pick_disk_to_lose() else { return };
+        if self.plan.kind == Kind::Async && !self.has_only_copies(node) {
+            return;
+        }
+        let disk = self.machines[node].disk.clone();
+        let snapshots = files(&disk, SNAPSHOTS, ".snap");
+        let files = if self.plan.damages_snapshots { snapshots } else { files(&disk, LOG, ".seg") };
+        if files.is_empty() {
+            return;
+        }
+        let file = &files[self.rng.index(files.len())];
+        let Ok(content) = disk.contents(file) else { return };
+        // Only within the used part, because a segment is preallocated.
+        let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
+        let (at, from) = (self.rng.index(used), self.rng.index(used));
+        let (bit, kind) = (self.rng.below(8) as u8, self.rng.below(3));
+        let changed = disk.corrupt(file, |content| match kind {
+            0 => content[at] ^= 1 << bit,
+            1 => {
+                let length = 512.min(content.len() - at.max(from));
+                content.copy_within(from..from + length, at);
+            }
+            _ => content[at..].iter_mut().take(512).for_each(|byte| *byte = 0),
+        });
+        if changed.is_ok() {
+            self.machines[node].damaged = true;
+        }
+        self.trace
+            .print(self.now, || format!("    damage {kind} to {} of node {node} at {at}", file.display()));
+    }
+
     /// Cuts a leader in async mode off from all followers. It continues to acknowledge messages that are not
     /// replicated.
     pub(super) fn lose_unreplicated(&mut self) {
@@ -81,6 +114,17 @@ impl World {
         self.machines[node].may_lack_entries = true;
         self.oracle.lost_entries(self.machines[node].id);
         self.restart_later(node);
+    }
+
+    pub(super) fn lose_flush_window(&mut self, victim: usize) {
+        let hits_one = self.plan.membership.one_copy_commits() && self.rng.chance(600);
+        self.oracle.statistics.lost_flush_windows += 1;
+        for node in (0..self.machines.len()).filter(|node| !hits_one || *node == victim) {
+            self.oracle.lost_flush_window(self.machines[node].id);
+            self.cut_power(node);
+            self.machines[node].may_lack_entries = true;
+            self.restart_later(node);
+        }
     }
 
     /// Snapshot transfers are rare and short, so half of them get a fault of their own.
@@ -136,7 +180,8 @@ impl World {
         let machine = &self.machines[node];
         machine.broker.is_some()
             && self.leader().is_some_and(|(leader, _)| {
-                leader != node && self.oracle.has_copy(self.machines[leader].id, machine.id)
+                let other = &self.machines[leader];
+                leader != node && !other.damaged && self.oracle.has_copy(other.id, machine.id)
             })
     }
 
@@ -186,6 +231,12 @@ impl World {
     }
 }
 
+fn files(disk: &MemFileSystem, folder: &str, suffix: &str) -> Vec<PathBuf> {
+    let names = disk.list(Path::new(folder)).unwrap_or_default();
+    let names = names.iter().filter(|name| name.to_string_lossy().ends_with(suffix));
+    names.map(|name| Path::new(folder).join(name)).collect()
+}
+
 fn delete_files(disk: &MemFileSystem, folder: &str) -> std::io::Result<()> {
     let folder = Path::new(folder);
     if !disk.exists(folder)? {
@@ -195,27 +246,4 @@ fn delete_files(disk: &MemFileSystem, folder: &str) -> std::io::Result<()> {
         disk.remove(&folder.join(name))?;
     }
     disk.sync_dir(folder)
-}
-
-impl World {
-    /// A broker never deletes a divergent tail to make room. After the faults, an administrator grows the volumes that
-    /// hold one.
-    pub(super) fn grow_volumes_for_quarantine(&self) {
-        if self.plan.disk_capacity.is_none() || self.now < self.plan.chaos {
-            return;
-        }
-        let Some((_, leader)) = self.leader() else { return };
-        let diverges = |last: mainstay_record::EntryId| {
-            last.index.0 > 0
-                && self
-                    .oracle
-                    .history(leader.last())
-                    .is_ok_and(|log| log.iter().all(|batch| batch.id() != last))
-        };
-        for (node, broker) in self.brokers() {
-            if broker.has_quarantine() || broker.blocked_at().is_some_and(diverges) {
-                self.machines[node].disk.set_capacity(None);
-            }
-        }
-    }
 }

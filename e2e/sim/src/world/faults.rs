@@ -1,10 +1,9 @@
 //! Injects random faults, and ends them.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
 
 use mainstay_consensus::ElectionRole;
-use mainstay_storage::{FileSystem, Operation};
+use mainstay_storage::Operation;
 
 use super::{SimEvent, World, endpoint};
 use crate::broker::Input;
@@ -12,7 +11,6 @@ use crate::network::Endpoint;
 use crate::plan::Fault;
 use crate::time::{MILLI, SECOND, Time};
 
-const LOG: &str = "/data/log";
 const HOUR_MS: u64 = 3_600_000;
 /// Smallest clock jump. The group clock may follow a smaller one as drift, and then deliver messages early.
 const MIN_JUMP_MS: i64 = 5_000;
@@ -124,6 +122,7 @@ impl World {
                 self.after(time, SimEvent::FaultEnds { what: FaultEnd::Space { node: victim } });
             }
             Fault::Damage => self.damage(),
+            Fault::LoseFlushWindow => self.lose_flush_window(victim),
             Fault::LoseUnreplicated => self.lose_unreplicated(),
             Fault::PowerCutUnsynced => self.power_cut_unsynced(victim),
             Fault::LoseLog => self.lose_log(victim),
@@ -265,40 +264,6 @@ impl World {
                 self.after(time, SimEvent::FaultEnds { what: FaultEnd::Api });
             }
         }
-    }
-
-    /// Corrupts a log segment: a flipped bit, a sector with the content of another one, or a zeroed sector.
-    fn damage(&mut self) {
-        let Some(node) = self.pick_disk_to_lose() else { return };
-        let disk = self.machines[node].disk.clone();
-        let Ok(names) = disk.list(Path::new(LOG)) else { return };
-        let segments: Vec<PathBuf> = names
-            .iter()
-            .filter(|name| name.to_string_lossy().ends_with(".seg"))
-            .map(|name| Path::new(LOG).join(name))
-            .collect();
-        if segments.is_empty() {
-            return;
-        }
-        let segment = &segments[self.rng.index(segments.len())];
-        let Ok(content) = disk.contents(segment) else { return };
-        // Only within the used part, because a segment is preallocated.
-        let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
-        let (at, from) = (self.rng.index(used), self.rng.index(used));
-        let (bit, kind) = (self.rng.below(8) as u8, self.rng.below(3));
-        let changed = disk.corrupt(segment, |content| match kind {
-            0 => content[at] ^= 1 << bit,
-            1 => {
-                let length = 512.min(content.len() - at.max(from));
-                content.copy_within(from..from + length, at);
-            }
-            _ => content[at..].iter_mut().take(512).for_each(|byte| *byte = 0),
-        });
-        if changed.is_ok() {
-            self.machines[node].damaged = true;
-        }
-        self.trace
-            .print(self.now, || format!("    damage {kind} to {} of node {node} at {at}", segment.display()));
     }
 
     pub(super) fn end_fault(&mut self, what: FaultEnd) {

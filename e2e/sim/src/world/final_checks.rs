@@ -18,8 +18,7 @@ impl World {
         };
         let quarantined_batches = self.quarantined_batches();
         let ids: BTreeSet<_> = reference.log.iter().map(Batch::id).collect();
-        // Retention may have deleted batches of a divergent log before the log was truncated.
-        let deleted = self.oracle.deleted_prefixes(&ids);
+        let deleted = self.oracle.excused_batches(&ids);
         let (stored, mut quarantined) = (message_ids(&reference.log), message_ids(&quarantined_batches));
         let kept = ids.into_iter().chain(quarantined_batches.iter().chain(&deleted).map(Batch::id)).collect();
         self.committed_entries_exist(&kept);
@@ -51,7 +50,7 @@ impl World {
 
     /// Every committed entry must be in the log, or in quarantine after a forced promotion.
     fn committed_entries_exist(&mut self, kept: &BTreeSet<EntryId>) {
-        if self.oracle.may_lose_committed {
+        if self.oracle.may_lose_committed && self.plan.trial.is_some() {
             return;
         }
         if let Some(id) = self.oracle.overridden(kept).first() {

@@ -3,6 +3,7 @@
 //! It runs on one thread without a real clock, and one seed determines every random choice. So the same seed gives the
 //! same run, event by event.
 
+mod administrator;
 mod brokers;
 mod classic;
 mod clients;

@@ -10,7 +10,7 @@ use super::{SimEvent, World};
 use crate::broker::Broker;
 use crate::client::Client;
 use crate::machine::Machine;
-use crate::plan::{Fault, Kind};
+use crate::plan::Fault;
 use crate::time::{MILLI, SECOND, Time};
 
 /// Longest time from the last fault until every topic accepts messages again.
@@ -58,16 +58,13 @@ impl World {
             // The group, or the metadata group, may need every replica.
             timeout += REPLACEMENT_TIMEOUT;
         }
-        let is_late = |world: &Self| world.now >= ended_at + WRITABLE_TIMEOUT;
-        self.until(ended_at + timeout, |world| {
-            world.is_writable() || (is_late(world) && world.is_unelectable())
-        })
-        .await;
+        self.until(ended_at + WRITABLE_TIMEOUT, Self::is_writable).await;
+        if !self.is_writable() && self.is_unelectable() {
+            self.accept_data_loss();
+            timeout += WRITABLE_TIMEOUT;
+        }
+        self.until(ended_at + timeout, Self::is_writable).await;
         if !self.is_writable() {
-            if self.is_unelectable() {
-                self.oracle.statistics.unelectable += 1;
-                return None;
-            }
             let what = format!(
                 "no messages are accepted {} s after the last fault: {}",
                 timeout / SECOND,
@@ -78,6 +75,11 @@ impl World {
             return None;
         }
         times.writable_after = self.now - ended_at;
+        if self.plan.frees_space_by_age_only() {
+            self.check_space().await;
+            self.oracle.statistics.recoveries_by_expiry += u64::from(ran_short);
+            self.pause_consumers(false);
+        }
         self.run_until(ended_at.max(self.now) + SETTLE_TIME).await;
         // An operator that was paused may still have to replace a leader that is down.
         self.until(self.now + WRITABLE_TIMEOUT, |world| world.leader().is_some()).await;
@@ -110,7 +112,7 @@ impl World {
     }
 
     /// Fills limited disks: in most runs, the consumers pause until the leader is short of space, or until the phase
-    /// with faults ends. Returns whether the leader was short of space.
+    /// with faults ends. With retention by age alone, they stay paused until there is space again. Returns whether the leader was short of space.
     async fn fill_disks(&mut self) -> bool {
         self.oracle.statistics.limited_disks += 1;
         if self.rng.chance(200) {
@@ -118,7 +120,7 @@ impl World {
         }
         self.pause_consumers(true);
         let is_short = self.until(self.plan.chaos, Self::is_short_of_space).await;
-        self.pause_consumers(false);
+        self.pause_consumers(self.plan.frees_space_by_age_only());
         is_short
     }
 
@@ -139,9 +141,13 @@ impl World {
             if self.now >= end {
                 return false;
             }
-            self.run_until(self.now + POLL_INTERVAL).await;
-            self.grow_volumes_for_quarantine();
+            self.wait_for_next_poll().await;
         }
+    }
+
+    async fn wait_for_next_poll(&mut self) {
+        self.run_until(self.now + POLL_INTERVAL).await;
+        self.grow_volumes_for_quarantine();
     }
 
     /// Waits until every machine has a voter again. The operator replaces lost replicas, and an administrator adds
@@ -157,7 +163,7 @@ impl World {
             if !self.plan.faults.contains(&Fault::Scale) {
                 self.add_members();
             }
-            self.run_until(self.now + POLL_INTERVAL).await;
+            self.wait_for_next_poll().await;
             self.note_joined();
         }
     }
@@ -172,20 +178,6 @@ impl World {
             );
             self.oracle.violated("mode-follows-the-spec", what);
         }
-    }
-
-    /// Whether no leader can be elected, because a disk was lost while too many other replicas had not caught up.
-    fn is_unelectable(&self) -> bool {
-        let is_lost = |machine: &Machine| machine.disk_refused.is_some() || machine.is_joining;
-        let counts = |(node, broker): &(usize, &Broker)| broker.counts() && !self.machines[*node].is_joining;
-        let needed = match self.plan.kind {
-            // The operator can promote a single replica.
-            Kind::Async => 1,
-            _ => self.plan.membership.election_quorum(),
-        };
-        self.machines.iter().any(is_lost)
-            && self.leader().is_none()
-            && self.brokers().filter(counts).count() < needed
     }
 
     fn stop_faults(&mut self) {
@@ -238,7 +230,7 @@ impl World {
         self.leader().is_some_and(|(_, leader)| leader.is_short_of_space())
     }
 
-    /// Once everything is consumed, retention must free enough space for new messages.
+    /// Once everything is consumed or has expired, retention must free enough space for new messages.
     async fn check_space(&mut self) {
         if !self.until(self.now + WRITABLE_TIMEOUT, |world| !world.is_short_of_space()).await {
             let what = format!("the consumed messages still fill the disks: {}", self.describe_state());

@@ -10,7 +10,7 @@ use super::World;
 use super::trial_fault::{IN_FLIGHT, InjectedFault};
 use crate::plan::TRIAL_FDATASYNC;
 use crate::time::Time;
-use crate::trial::{Loss, MessageCounts, Trial};
+use crate::trial::{Loss, MessageCounts, Trial, TrialFault};
 
 /// Converts a moment of a history to simulated time.
 fn time(moment: mainstay_checker::Moment) -> Time {
@@ -53,7 +53,7 @@ impl World {
             let allowed = if is_quarantined {
                 trial.allowed.may_quarantine()
             } else {
-                self.may_be_lost(trial.allowed, injected, &receipt.message_id, at)
+                self.may_be_lost(trial, injected, &receipt.message_id, at)
             };
             if !allowed {
                 let place = if is_quarantined { "is only in quarantine" } else { "is lost" };
@@ -68,17 +68,19 @@ impl World {
 
     fn may_be_lost(
         &self,
-        allowed: Loss,
+        trial: Trial,
         injected: &InjectedFault,
         message_id: &str,
         acknowledged: Time,
     ) -> bool {
         let before = acknowledged <= injected.at + IN_FLIGHT;
         before
-            && match allowed {
+            && match trial.allowed {
                 Loss::Nothing | Loss::TailQuarantined | Loss::Unavailable => false,
                 Loss::FlushWindow | Loss::FlushWindowAndTail => {
-                    acknowledged + self.flush_window() >= injected.at
+                    let has_copy = trial.fault == TrialFault::PowerLostOneNode
+                        && injected.elsewhere.contains(message_id);
+                    acknowledged + self.flush_window() >= injected.at && !has_copy
                 }
                 Loss::TailOnLostDisk => !injected.elsewhere.contains(message_id),
                 Loss::Everything => true,

@@ -71,7 +71,7 @@ const fn is_covered(cell: &Cell, counts: &MessageCounts) -> bool {
         Loss::Unavailable => counts.blocked > 0,
         Loss::FlushWindow | Loss::TailOnLostDisk => counts.lost > 0,
         Loss::TailQuarantined => counts.quarantined > 0,
-        Loss::FlushWindowAndTail => counts.lost + counts.quarantined > 0,
+        Loss::FlushWindowAndTail => counts.lost > 0 && counts.quarantined > 0,
     }
 }
 
@@ -99,10 +99,8 @@ fn check_coverage(cell: &Cell, total: &CellResult) {
             assert!(counts.quarantined > 0, "{test}: no tail was truncated: {counts:?}");
         }
         Loss::FlushWindowAndTail => {
-            assert!(
-                counts.lost + counts.quarantined > 0,
-                "{test}: no message was lost or quarantined: {counts:?}"
-            );
+            assert!(counts.lost > 0, "{test}: no message was lost: {counts:?}");
+            assert!(counts.quarantined > 0, "{test}: no tail was truncated: {counts:?}");
         }
         Loss::TailOnLostDisk => {
             assert!(counts.lost > 0, "{test}: no message was lost: {counts:?}");

@@ -57,7 +57,9 @@ fn check_coverage(statistics: &Statistics, count: u64) {
         statistics.lost_volumes > 0 && statistics.replaced_volumes > 0 && statistics.membership_changes > 0,
         "{statistics:?}"
     );
-    assert!(statistics.refused_calls > 0, "{statistics:?}");
+    // About one run in 1,000 needs an administrator. Many more would hide replicas that never catch up.
+    assert!(statistics.accepted_data_losses <= 3 + count / 200, "{statistics:?}");
+    assert!(statistics.refused_calls > 0 && statistics.lost_flush_windows > 0, "{statistics:?}");
     assert!(statistics.mode_changes > 0 && statistics.scale_downs > 0, "{statistics:?}");
     assert!(statistics.released > 10 * count && statistics.recalled > count, "{statistics:?}");
     assert!(

@@ -1,0 +1,82 @@
+//! What the operations pages ask an administrator to do after the faults, because brokers and operator must not decide
+//! it: making room for divergent tails, and accepting a loss of data.
+
+use mainstay_record::EntryId;
+use mainstay_storage::{DataFolder, Flush};
+
+use super::{SimEvent, World};
+use crate::machine::Machine;
+use crate::plan::Kind;
+use crate::time::MILLI;
+
+impl World {
+    /// A broker never deletes a divergent tail to make room. After the faults, an administrator grows each volume by the
+    /// size of its quarantine files, and makes room for a tail that waits for space.
+    pub(super) fn grow_volumes_for_quarantine(&self) {
+        let Some(capacity) = self.plan.disk_capacity.filter(|_| self.now >= self.plan.chaos) else { return };
+        let Some((_, leader)) = self.leader() else { return };
+        let diverges = |last: EntryId| {
+            last.index.0 > 0
+                && self
+                    .oracle
+                    .history(leader.last())
+                    .is_ok_and(|log| log.iter().all(|batch| batch.id() != last))
+        };
+        for (node, broker) in self.brokers() {
+            let waits = broker.blocked_at().is_some_and(diverges);
+            self.machines[node].disk.set_capacity((!waits).then(|| capacity + broker.quarantined_bytes()));
+        }
+    }
+
+    /// Whether no leader can be elected, because a volume was lost while too many other replicas were recovering.
+    pub(super) fn is_unelectable(&self) -> bool {
+        self.machines.iter().any(is_lost) && self.leader().is_none() && self.missing_votes() > 0
+    }
+
+    fn missing_votes(&self) -> usize {
+        let needed = match self.plan.kind {
+            // The operator can promote a single replica.
+            Kind::Async => 1,
+            _ => self.plan.membership.election_quorum(),
+        };
+        let voters =
+            self.brokers().filter(|(node, broker)| broker.counts() && !is_lost(&self.machines[*node]));
+        needed.saturating_sub(voters.count())
+    }
+
+    /// Runs `mainstay log repair --accept-data-loss` on the recovering replicas with the longest logs, as many as an
+    /// election lacks. Only entries that no remaining replica has may be lost by that.
+    pub(super) fn accept_data_loss(&mut self) {
+        let remaining = self.brokers().filter(|(node, _)| !is_lost(&self.machines[*node]));
+        let mut remaining: Vec<(EntryId, bool, usize)> =
+            remaining.map(|(node, broker)| (broker.last(), broker.counts(), node)).collect();
+        remaining.sort_unstable_by(|one, other| other.cmp(one));
+        let Some((best, ..)) = remaining.first() else { return };
+        self.oracle.data_loss_accepted(*best);
+        let recovering = remaining.iter().filter(|(_, counts, _)| !counts).take(self.missing_votes());
+        for &(.., node) in recovering {
+            if !self.may_have_lost_entries(node) {
+                let what = format!("node {node} is recovering without a fault that explains it");
+                return self.oracle.violated("writable-again", what);
+            }
+            self.kill(node);
+            let disk = &self.machines[node].disk;
+            let folder = DataFolder::open(disk, "/data").unwrap_or_else(|error| panic!("{error}"));
+            folder.accept_data_loss(disk).unwrap_or_else(|error| panic!("{error}"));
+            self.after(MILLI, SimEvent::Start { node });
+        }
+    }
+
+    /// Whether the faults of this run explain why a replica is recovering. The single fault of a trial never does.
+    fn may_have_lost_entries(&self, node: usize) -> bool {
+        let machine = &self.machines[node];
+        // With flush Async, any torn write may hide acknowledged entries.
+        let is_explained =
+            self.plan.flush != Flush::Sync || machine.damaged || self.oracle.may_lack_entries(machine.id);
+        is_explained && self.plan.trial.is_none()
+    }
+}
+
+const fn is_lost(machine: &Machine) -> bool {
+    machine.disk_refused.is_some() || machine.is_joining
+}
