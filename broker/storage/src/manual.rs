@@ -10,7 +10,7 @@ use crate::error::LogError;
 use crate::extent::Extent;
 use crate::preallocation::{Preallocator, SpaceStatus};
 use crate::view::{Ending, Next, View};
-use crate::writer::{Progress, Writer};
+use crate::writer::{Writer, WriterProgress};
 
 /// The next operation for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl ManualWriter {
 
     fn execute(&mut self) -> Result<DiskWork, Arc<LogError>> {
         self.is_full = false;
-        while let Progress::Full(_) = self.writer.execute(&mut self.core)? {
+        while let WriterProgress::Full(_) = self.writer.execute(&mut self.core)? {
             if !self.writer.make_space(&mut self.core)? {
                 self.is_full = true;
                 break;

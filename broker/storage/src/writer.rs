@@ -50,7 +50,7 @@ impl WriterMetrics {
 }
 
 /// How far the writer got with its commands.
-pub(crate) enum Progress {
+pub(crate) enum WriterProgress {
     Done,
     /// The rest waits for disk space.
     Full(Arc<LogError>),
@@ -140,7 +140,7 @@ impl Writer {
     /// Executes the commands that were just taken from the view. Waits for disk space if necessary.
     fn execute_all(&mut self, core: &mut LogCore, generation: Generation) -> Result<(), Arc<LogError>> {
         self.begin(generation);
-        while let Progress::Full(error) = self.execute(core)? {
+        while let WriterProgress::Full(error) = self.execute(core)? {
             self.wait_for_space(core, error)?;
         }
         if self.must_sync(core) {
@@ -160,22 +160,22 @@ impl Writer {
     }
 
     /// Executes commands until all are done or the disk is full.
-    pub(crate) fn execute(&mut self, core: &mut LogCore) -> Result<Progress, Arc<LogError>> {
+    pub(crate) fn execute(&mut self, core: &mut LogCore) -> Result<WriterProgress, Arc<LogError>> {
         while let Some(command) = self.commands.pop() {
             let after_pending = !matches!(command, Command::Append(_) | Command::SetComplete(_));
-            if after_pending && let Progress::Full(error) = self.write_pending(core)? {
+            if after_pending && let WriterProgress::Full(error) = self.write_pending(core)? {
                 self.commands.push(command);
-                return Ok(Progress::Full(error));
+                return Ok(WriterProgress::Full(error));
             }
-            if let Progress::Full(error) = self.execute_one(core, command)? {
-                return Ok(Progress::Full(error));
+            if let WriterProgress::Full(error) = self.execute_one(core, command)? {
+                return Ok(WriterProgress::Full(error));
             }
         }
         self.write_pending(core)
     }
 
     /// Executes one command. If the disk is full, the command becomes the next one again.
-    fn execute_one(&mut self, core: &mut LogCore, command: Command) -> Result<Progress, Arc<LogError>> {
+    fn execute_one(&mut self, core: &mut LogCore, command: Command) -> Result<WriterProgress, Arc<LogError>> {
         match command {
             Command::Append(batches) if self.reset_pending => self.view.written(&batches, self.generation),
             Command::Append(batches) if self.pending.is_empty() => self.pending = batches,
@@ -183,9 +183,9 @@ impl Writer {
             Command::Truncate(keep, fate) => {
                 if !self.reset_pending || keep < core.last().index {
                     let truncation = core.truncate(keep, fate);
-                    if let Progress::Full(error) = progress(truncation)? {
+                    if let WriterProgress::Full(error) = progress(truncation)? {
                         self.commands.push(Command::Truncate(keep, fate));
-                        return Ok(Progress::Full(error));
+                        return Ok(WriterProgress::Full(error));
                     }
                 }
                 self.view.set_quarantined(core.quarantined());
@@ -208,9 +208,9 @@ impl Writer {
             Command::Reset(base, quarantine_after) => {
                 let needed = |after| self.view.quarantine_after(after, &core.tail().extent());
                 let reset = core.reset(LogBase::clone(&base), quarantine_after.map(needed));
-                if let Progress::Full(error) = progress(reset)? {
+                if let WriterProgress::Full(error) = progress(reset)? {
                     self.commands.push(Command::Reset(base, quarantine_after));
-                    return Ok(Progress::Full(error));
+                    return Ok(WriterProgress::Full(error));
                 }
                 self.reset_pending = false;
                 self.view.set_quarantined(core.quarantined());
@@ -218,7 +218,7 @@ impl Writer {
                 self.generation = self.generation.next();
             }
         }
-        Ok(Progress::Done)
+        Ok(WriterProgress::Done)
     }
 
     fn truncate_prefix(&self, core: &mut LogCore, through: LogIndex) -> Result<(), Arc<LogError>> {
@@ -238,14 +238,14 @@ impl Writer {
         false
     }
 
-    fn write_pending(&mut self, core: &mut LogCore) -> Result<Progress, Arc<LogError>> {
+    fn write_pending(&mut self, core: &mut LogCore) -> Result<WriterProgress, Arc<LogError>> {
         if self.pending.is_empty() {
-            return Ok(Progress::Done);
+            return Ok(WriterProgress::Done);
         }
         // Some batches may have been written before the disk was full.
         let written = self.pending.partition_point(|batch| batch.index() <= core.last().index);
         let appended = progress(core.append(&self.pending[written..]))?;
-        if matches!(appended, Progress::Done) {
+        if matches!(appended, WriterProgress::Done) {
             self.view.written(&self.pending, self.generation);
             self.pending.clear();
         }
@@ -360,10 +360,10 @@ impl Writer {
 }
 
 /// Separates a full disk from final failures.
-fn progress(result: Result<(), Arc<LogError>>) -> Result<Progress, Arc<LogError>> {
+fn progress(result: Result<(), Arc<LogError>>) -> Result<WriterProgress, Arc<LogError>> {
     match result {
-        Ok(()) => Ok(Progress::Done),
-        Err(error) if matches!(*error, LogError::NoSpace(_)) => Ok(Progress::Full(error)),
+        Ok(()) => Ok(WriterProgress::Done),
+        Err(error) if matches!(*error, LogError::NoSpace(_)) => Ok(WriterProgress::Full(error)),
         Err(error) => Err(error),
     }
 }

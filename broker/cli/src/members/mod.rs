@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::connect::{Admin, Target, rpc_error};
 use crate::output::{Format, print_done, print_rows, print_stderr};
 use change::{MembershipChange, NewMembership};
-use progress::Progress;
+use progress::ChangeProgress;
 use status::GroupStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -158,12 +158,12 @@ async fn wait_until_complete(
     loop {
         let progress = match GroupStatus::fetch(admin, group).await {
             Ok(status) => progress::check(expected, &status),
-            Err(error) => Progress::Ongoing(format!("{error:#}")),
+            Err(error) => ChangeProgress::Ongoing(format!("{error:#}")),
         };
         match progress {
-            Progress::Complete { version } => return Ok(version),
-            Progress::Failed(why) => bail!("broker group {group}: the change failed: {why}"),
-            Progress::Ongoing(line) if tokio::time::Instant::now() >= deadline => {
+            ChangeProgress::Complete { version } => return Ok(version),
+            ChangeProgress::Failed(why) => bail!("broker group {group}: the change failed: {why}"),
+            ChangeProgress::Ongoing(line) if tokio::time::Instant::now() >= deadline => {
                 return Err(anyhow!(
                     "broker group {group}: the change is not complete after --wait {}s: {line}. It goes on: \
                      `mainstay member list` shows its progress, `mainstay member abandon` cancels it while \
@@ -171,11 +171,11 @@ async fn wait_until_complete(
                     wait.as_secs()
                 ));
             }
-            Progress::Ongoing(line) if line != printed => {
+            ChangeProgress::Ongoing(line) if line != printed => {
                 print_stderr(&format!("broker group {group}: {line}"));
                 printed = line;
             }
-            Progress::Ongoing(_) => {}
+            ChangeProgress::Ongoing(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -6,7 +6,7 @@ use super::change::NewMembership;
 use super::status::{self, GroupStatus, hex};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum ChangeProgress {
     Complete {
         version: u64,
     },
@@ -16,20 +16,20 @@ pub(super) enum Progress {
     Failed(String),
 }
 
-pub(super) fn check(expected: &NewMembership, group: &GroupStatus) -> Progress {
+pub(super) fn check(expected: &NewMembership, group: &GroupStatus) -> ChangeProgress {
     let leader = match group.leader() {
         Ok(leader) => leader,
-        Err(error) => return Progress::Ongoing(error.to_string()),
+        Err(error) => return ChangeProgress::Ongoing(error.to_string()),
     };
     if leader.changing {
-        return Progress::Ongoing(waiting_for(expected, leader));
+        return ChangeProgress::Ongoing(waiting_for(expected, leader));
     }
     let (version, name) = (leader.membership_version, &leader.member);
     let same = status::voters(leader) == expected.voters && leader.write_quorum == expected.write_quorum;
     if same && version > expected.old_version {
-        return Progress::Complete { version };
+        return ChangeProgress::Complete { version };
     }
-    Progress::Failed(if version == expected.old_version {
+    ChangeProgress::Failed(if version == expected.old_version {
         format!("the leader {name} does not know it: it was abandoned, or lost when the leader changed")
     } else {
         format!("the leader {name} has a different membership (version {version})")
@@ -72,14 +72,14 @@ mod tests {
         leader.changing = true;
         let newcomer = MemberStatus { node_id: 9, part: Part::Newcomer.into(), ..MemberStatus::default() };
         leader.members.push(newcomer);
-        let Progress::Ongoing(line) = check(&expected, &group) else { panic!("not ongoing") };
+        let ChangeProgress::Ongoing(line) = check(&expected, &group) else { panic!("not ongoing") };
         assert!(line.contains("0000000000000009 is catching up: has 0 of 100"), "{line}");
         set_membership(&mut group, 2, &[1, 2, 3, 9]);
-        let Progress::Ongoing(line) = check(&expected, &group) else { panic!("not ongoing") };
+        let ChangeProgress::Ongoing(line) = check(&expected, &group) else { panic!("not ongoing") };
         assert!(line.contains("version 2"), "{line}");
         group.brokers[0].status.as_mut().unwrap().changing = false;
         set_membership(&mut group, 3, &[1, 2, 9]);
-        assert_eq!(check(&expected, &group), Progress::Complete { version: 3 });
+        assert_eq!(check(&expected, &group), ChangeProgress::Complete { version: 3 });
     }
 
     #[test]
@@ -87,12 +87,14 @@ mod tests {
         let mut group = sync_group(true);
         let expected = MembershipChange::Add { node: NodeId::new(9).unwrap() }.apply_to(&group).unwrap();
         assert!(
-            matches!(check(&expected, &group), Progress::Failed(why) if why.contains("does not know it"))
+            matches!(check(&expected, &group), ChangeProgress::Failed(why) if why.contains("does not know it"))
         );
         set_membership(&mut group, 5, &[1, 2]);
-        assert!(matches!(check(&expected, &group), Progress::Failed(why) if why.contains("version 5")));
+        assert!(matches!(check(&expected, &group), ChangeProgress::Failed(why) if why.contains("version 5")));
         group.brokers[0].status = None;
-        assert!(matches!(check(&expected, &group), Progress::Ongoing(line) if line.contains("no leader")));
+        assert!(
+            matches!(check(&expected, &group), ChangeProgress::Ongoing(line) if line.contains("no leader"))
+        );
     }
 
     #[test]
@@ -100,8 +102,8 @@ mod tests {
         let mut group = sync_group(false);
         let expected = MembershipChange::MinInSync { copies: 3 }.apply_to(&group).unwrap();
         set_membership(&mut group, 3, &[1, 2, 3]);
-        assert!(matches!(check(&expected, &group), Progress::Failed(_)));
+        assert!(matches!(check(&expected, &group), ChangeProgress::Failed(_)));
         group.brokers[0].status.as_mut().unwrap().write_quorum = 3;
-        assert_eq!(check(&expected, &group), Progress::Complete { version: 3 });
+        assert_eq!(check(&expected, &group), ChangeProgress::Complete { version: 3 });
     }
 }

@@ -63,7 +63,7 @@ impl ClientDelivery {
 
 /// How much of an answer the transport has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum SendProgress {
     /// No message was requested yet.
     NotStarted,
     Streaming,
@@ -75,7 +75,7 @@ pub(super) enum Progress {
     Complete,
 }
 
-impl Progress {
+impl SendProgress {
     /// Whether the client may have received messages of an answer that stopped here.
     pub(super) fn seen(self) -> Seen {
         if self == Self::NotStarted { Seen::Never } else { Seen::Maybe }
@@ -118,7 +118,7 @@ pub(super) struct DeliveryStream {
     remaining: VecDeque<Delivery>,
     loader: MessageLoader,
     loading: Option<Pin<Box<dyn Future<Output = LoadedPart> + Send>>>,
-    progress: Progress,
+    progress: SendProgress,
     /// `None` if another broker relays the messages to the client.
     client: Option<ClientDelivery>,
     group: GroupHandle,
@@ -141,7 +141,7 @@ impl DeliveryStream {
             flushed: false,
             remaining: VecDeque::new(),
             loading: None,
-            progress: Progress::NotStarted,
+            progress: SendProgress::NotStarted,
             client: None,
             group: loader.group.clone(),
             subscription: (consumer_group, loader.topic.clone()),
@@ -231,20 +231,20 @@ impl Stream for DeliveryStream {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         let content = match this.progress {
-            Progress::NotStarted if this.status.is_some() => {
+            SendProgress::NotStarted if this.status.is_some() => {
                 Content::Status(this.status.take().unwrap_or_default())
             }
-            Progress::NotStarted | Progress::Streaming => {
-                this.progress = Progress::Streaming;
+            SendProgress::NotStarted | SendProgress::Streaming => {
+                this.progress = SendProgress::Streaming;
                 match ready!(this.next_message(context)) {
                     Some(message) => Content::Message(message),
                     None => {
-                        this.progress = Progress::TimestampQueued;
+                        this.progress = SendProgress::TimestampQueued;
                         Content::DeliveryTimestamp(SystemTime::now().into())
                     }
                 }
             }
-            Progress::TimestampQueued | Progress::Flushing | Progress::Complete => {
+            SendProgress::TimestampQueued | SendProgress::Flushing | SendProgress::Complete => {
                 return this.progress.finish(context);
             }
         };

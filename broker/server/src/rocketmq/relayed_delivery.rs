@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tonic::{Response, Streaming};
 
 use super::auto_renewal::{Action, DueAction};
-use super::delivery_stream::{ClientDelivery, Progress};
+use super::delivery_stream::{ClientDelivery, SendProgress};
 use super::relayed_response::RelayedResponse;
 use crate::host::Seen;
 
@@ -26,7 +26,7 @@ pub(super) struct RelayedDelivery {
     response: RelayedResponse<ReceiveMessageResponse>,
     client: ClientDelivery,
     handles: Vec<ReceiptHandle>,
-    progress: Progress,
+    progress: SendProgress,
 }
 
 impl RelayedDelivery {
@@ -39,7 +39,7 @@ impl RelayedDelivery {
             response: RelayedResponse::new(response),
             client,
             handles: Vec::new(),
-            progress: Progress::NotStarted,
+            progress: SendProgress::NotStarted,
         };
         let (answers, connection) =
             (&delivery.client.api.inner.budget.answers, delivery.client.recipient.connection.as_ref());
@@ -59,12 +59,12 @@ impl Stream for RelayedDelivery {
         let this = self.get_mut();
         match ready!(Pin::new(&mut this.response).poll_next(context)) {
             Some(item) => {
-                this.progress = Progress::Streaming;
+                this.progress = SendProgress::Streaming;
                 Poll::Ready(Some(item))
             }
             None => {
-                if matches!(this.progress, Progress::NotStarted | Progress::Streaming) {
-                    this.progress = Progress::TimestampQueued;
+                if matches!(this.progress, SendProgress::NotStarted | SendProgress::Streaming) {
+                    this.progress = SendProgress::TimestampQueued;
                 }
                 this.progress.finish(context)
             }
