@@ -56,7 +56,7 @@ pub use retention::copy_forward::KeptMessage;
 pub use retention::{Retention, SegmentInfo, trim_point};
 pub use scheduled::half_messages::{FIRST_CHECK_MS, MAX_CHECKS, MAX_HALF_AGE_MS};
 pub use scheduled::transactions::HalfMessage;
-pub use snapshot::{FrozenState, Restore, SnapshotError, SnapshotParts};
+pub use snapshot::{FrozenState, Restore, RestoreError, SnapshotParts};
 pub use state::State;
 pub use topics::{MAX_QUEUES, QueueCount, QueueCountError, Topic, TopicKind};
 pub use trace::status::{DeliveryStatus, MessageStatus, PendingReason, QueueEntry};

@@ -11,7 +11,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, Digest};
 
-use super::SnapshotError;
+use super::RestoreError;
 use crate::queues::tags::MAX_TAG_BYTES;
 
 const MAGIC: [u8; 3] = *b"MSS";
@@ -82,7 +82,7 @@ pub(super) struct PartReader {
 
 impl PartReader {
     /// Removes the next part from `input` and returns its content. `None` if the part is incomplete.
-    pub(super) fn next(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, SnapshotError> {
+    pub(super) fn next(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, RestoreError> {
         if self.partial.is_empty() && input.len() >= HEADER_LEN {
             let length = self.length(input)?;
             if input.len() >= length {
@@ -113,28 +113,28 @@ impl PartReader {
     }
 
     /// The length of the whole part. Its header must be complete.
-    fn length(&self, part: &[u8]) -> Result<usize, SnapshotError> {
+    fn length(&self, part: &[u8]) -> Result<usize, RestoreError> {
         if part[..3] != MAGIC {
-            return Err(SnapshotError::NotASnapshot);
+            return Err(RestoreError::NotASnapshot);
         }
         if part[3] != VERSION {
-            return Err(SnapshotError::UnknownVersion(part[3]));
+            return Err(RestoreError::UnknownVersion(part[3]));
         }
         let (length, found) = (u32_at(part, 4), u32_at(part, 8));
         if found != self.chain.part {
-            return Err(SnapshotError::OutOfOrder { expected: self.chain.part, found });
+            return Err(RestoreError::OutOfOrder { expected: self.chain.part, found });
         }
         if length as usize > MAX_PART_BYTES {
-            return Err(SnapshotError::TooLong { part: found, length });
+            return Err(RestoreError::TooLong { part: found, length });
         }
         Ok(HEADER_LEN + length as usize)
     }
 
-    fn open(&mut self, part: Bytes) -> Result<Bytes, SnapshotError> {
+    fn open(&mut self, part: Bytes) -> Result<Bytes, RestoreError> {
         let found = u32_at(&part, 12);
         let computed = self.chain.checksum(&part[4..12], &part[HEADER_LEN..]);
         if found != computed {
-            return Err(SnapshotError::BadChecksum { part: self.chain.part, found, computed });
+            return Err(RestoreError::BadChecksum { part: self.chain.part, found, computed });
         }
         self.chain.advance(found);
         Ok(part.slice(HEADER_LEN..))

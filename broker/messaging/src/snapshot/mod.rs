@@ -26,7 +26,7 @@ use crate::codec::fields::DecodeError;
 
 /// Why a snapshot cannot be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SnapshotError {
+pub enum RestoreError {
     #[error("the snapshot has feature level {0}, which only newer versions support")]
     NewerFeatures(u32),
     #[error("not a snapshot")]
@@ -58,7 +58,7 @@ pub enum SnapshotError {
     Trailing(usize),
 }
 
-impl SnapshotError {
+impl RestoreError {
     fn of_item(item: &'static str, error: &DecodeError) -> Self {
         match error {
             DecodeError::Truncated(field) => Self::Truncated { item, field },

@@ -10,7 +10,7 @@ use proptest::sample::Index;
 
 use super::frame::PartWriter;
 use super::item::{Header, Item, Totals};
-use super::{Restore, SnapshotError};
+use super::{Restore, RestoreError};
 use crate::command::{
     Command, CreateGroup, CreateTopic, Encoding, Filter, MessageKind, Publish, QueueSelection, Receive,
 };
@@ -26,7 +26,7 @@ use crate::types::receipt_handle::DeliveryToken;
 use crate::types::{QueueId, Revision};
 use crate::users::{Rights, User, UserName, UserSecret};
 
-fn restored(payloads: &[BytesMut]) -> Result<State, SnapshotError> {
+fn restored(payloads: &[BytesMut]) -> Result<State, RestoreError> {
     let mut writer = PartWriter::default();
     let mut restore = Restore::new(GroupId(0), 1);
     for payload in payloads {
@@ -37,7 +37,7 @@ fn restored(payloads: &[BytesMut]) -> Result<State, SnapshotError> {
     restore.finish()
 }
 
-fn of_items(items: &[Item]) -> Result<State, SnapshotError> {
+fn of_items(items: &[Item]) -> Result<State, RestoreError> {
     let payloads: Vec<BytesMut> = items.iter().map(|item| encoded(std::slice::from_ref(item))).collect();
     let apart = restored(&payloads);
     assert_eq!(apart, restored(&[encoded(items)]), "the division into parts does not matter");
@@ -132,26 +132,26 @@ fn valid() -> Vec<Item> {
     ]
 }
 
-fn with(at: usize, item: Item) -> Result<State, SnapshotError> {
+fn with(at: usize, item: Item) -> Result<State, RestoreError> {
     let mut items = valid();
     items[at] = item;
     of_items(&items)
 }
 
-fn without(at: usize) -> Result<State, SnapshotError> {
+fn without(at: usize) -> Result<State, RestoreError> {
     let mut items = valid();
     items.remove(at);
     of_items(&items)
 }
 
-fn doubled(at: usize, item: Item) -> Result<State, SnapshotError> {
+fn doubled(at: usize, item: Item) -> Result<State, RestoreError> {
     let mut items = valid();
     items.insert(at, item);
     of_items(&items)
 }
 
 #[track_caller]
-fn refused(found: Result<State, SnapshotError>, text: &str) {
+fn refused(found: Result<State, RestoreError>, text: &str) {
     assert_eq!(found.map(|_| ()).map_err(|error| error.to_string()), Err(text.to_owned()));
 }
 

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
 use mainstay_messaging::{
-    Command, CreateTopic, FrozenState, QueueCount, Receive, Restore, SnapshotError, StartPosition, State,
+    Command, CreateTopic, FrozenState, QueueCount, Receive, Restore, RestoreError, StartPosition, State,
     SyncMetadata, TopicKind,
 };
 use mainstay_record::GroupId;
@@ -22,7 +22,7 @@ fn joined(parts: &[Bytes]) -> BytesMut {
     BytesMut::from(&parts.concat()[..])
 }
 
-fn restored(parts: &[Bytes]) -> Result<State, SnapshotError> {
+fn restored(parts: &[Bytes]) -> Result<State, RestoreError> {
     let mut restore = Restore::new(GroupId(0), 1);
     for part in parts {
         restore.feed(part)?;
@@ -188,7 +188,7 @@ fn a_part_of_another_snapshot_is_refused() {
     let (one, other) = (snapshot(70_000), snapshot(70_001));
     assert!(one.len() > 1 && other.len() == one.len());
     let mixed = restored(&[one[0].clone(), other[1].clone()]);
-    assert!(matches!(mixed, Err(SnapshotError::BadChecksum { part: 1, .. })), "{mixed:?}");
+    assert!(matches!(mixed, Err(RestoreError::BadChecksum { part: 1, .. })), "{mixed:?}");
 }
 
 #[test]

@@ -142,7 +142,7 @@ fn frozen(state: &State) -> Bytes {
     parts.concat().into()
 }
 
-fn restored(group: GroupId, groups: u32, bytes: &Bytes) -> Result<State, mainstay_messaging::SnapshotError> {
+fn restored(group: GroupId, groups: u32, bytes: &Bytes) -> Result<State, mainstay_messaging::RestoreError> {
     let mut restore = Restore::new(group, groups);
     restore.feed(bytes)?;
     restore.finish()

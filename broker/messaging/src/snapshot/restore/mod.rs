@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mainstay_record::GroupId;
 
 use self::topic::TopicBuilder;
-use super::SnapshotError;
+use super::RestoreError;
 use super::frame::PartReader;
 use super::item::{self, Totals};
 use super::scheduled::{DELAYED, ENDED, HALF, RECENT_ID};
@@ -24,7 +24,7 @@ use crate::users::{self, UserName};
 pub struct Restore {
     reader: PartReader,
     builder: Builder,
-    failed: Option<SnapshotError>,
+    failed: Option<RestoreError>,
 }
 
 impl Restore {
@@ -38,7 +38,7 @@ impl Restore {
     ///
     /// # Errors
     /// When the snapshot is damaged or inconsistent. All later calls then return the same error.
-    pub fn feed(&mut self, bytes: &Bytes) -> Result<(), SnapshotError> {
+    pub fn feed(&mut self, bytes: &Bytes) -> Result<(), RestoreError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -47,10 +47,10 @@ impl Restore {
         fed
     }
 
-    fn take(&mut self, mut bytes: Bytes) -> Result<(), SnapshotError> {
+    fn take(&mut self, mut bytes: Bytes) -> Result<(), RestoreError> {
         while !bytes.is_empty() {
             if self.builder.at == Section::End {
-                return Err(SnapshotError::Trailing(bytes.len()));
+                return Err(RestoreError::Trailing(bytes.len()));
             }
             if let Some(part) = self.reader.next(&mut bytes)? {
                 self.builder.take(&part)?;
@@ -63,13 +63,13 @@ impl Restore {
     ///
     /// # Errors
     /// When the snapshot is incomplete, or an earlier call returned an error.
-    pub fn finish(self) -> Result<State, SnapshotError> {
+    pub fn finish(self) -> Result<State, RestoreError> {
         match self.failed {
             Some(error) => Err(error),
             None if self.builder.at == Section::End && !self.reader.has_partial_input() => {
                 Ok(self.builder.state)
             }
-            None => Err(SnapshotError::Incomplete),
+            None => Err(RestoreError::Incomplete),
         }
     }
 }
@@ -102,8 +102,8 @@ struct Builder {
     topic: Option<TopicBuilder>,
 }
 
-const fn invalid(item: &'static str, field: &'static str) -> SnapshotError {
-    SnapshotError::Invalid { item, field }
+const fn invalid(item: &'static str, field: &'static str) -> RestoreError {
+    RestoreError::Invalid { item, field }
 }
 
 /// Reads the fields of an item.
@@ -111,8 +111,8 @@ fn read<'a, T>(
     item: &'static str,
     input: &mut Reader<'a>,
     fields: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
-) -> Result<T, SnapshotError> {
-    fields(input).map_err(|error| SnapshotError::of_item(item, &error))
+) -> Result<T, RestoreError> {
+    fields(input).map_err(|error| RestoreError::of_item(item, &error))
 }
 
 impl Builder {
@@ -127,11 +127,11 @@ impl Builder {
         }
     }
 
-    fn take(&mut self, part: &Bytes) -> Result<(), SnapshotError> {
+    fn take(&mut self, part: &Bytes) -> Result<(), RestoreError> {
         let mut input = Reader::new(part);
         while !input.is_empty() {
             if self.at == Section::End {
-                return Err(SnapshotError::Trailing(input.left()));
+                return Err(RestoreError::Trailing(input.left()));
             }
             let kind = read("item", &mut input, |input| input.byte("kind"))?;
             self.take_item(kind, &mut input)?;
@@ -139,7 +139,7 @@ impl Builder {
         Ok(())
     }
 
-    fn take_item(&mut self, kind: u8, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn take_item(&mut self, kind: u8, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         match (kind, self.at) {
             (item::HEADER, Section::Start) => self.header(input),
             (item::FEATURES, Section::Features) => self.features(input),
@@ -173,8 +173,8 @@ impl Builder {
             (item::COPY, at) if at > Section::Start => self.copy(input),
             (item::END, at) if at > Section::Start => self.end(input),
             (kind, _) => Err(match name_of(kind) {
-                Some(item) => SnapshotError::Misplaced { item },
-                None => SnapshotError::UnknownItem(kind),
+                Some(item) => RestoreError::Misplaced { item },
+                None => RestoreError::UnknownItem(kind),
             }),
         }
     }
@@ -182,30 +182,30 @@ impl Builder {
     fn in_topic(
         &mut self,
         item: &'static str,
-        take: impl FnOnce(&mut TopicBuilder) -> Result<(), SnapshotError>,
-    ) -> Result<(), SnapshotError> {
-        take(self.topic.as_mut().ok_or(SnapshotError::Misplaced { item })?)
+        take: impl FnOnce(&mut TopicBuilder) -> Result<(), RestoreError>,
+    ) -> Result<(), RestoreError> {
+        take(self.topic.as_mut().ok_or(RestoreError::Misplaced { item })?)
     }
 
-    fn header(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn header(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let header = read("header", input, item::header)?;
         let (expected, expected_groups) = (self.state.broker_group, self.state.initial_groups);
         if (header.group, header.groups) != (expected, expected_groups) {
             let (group, groups) = (header.group, header.groups);
-            return Err(SnapshotError::OtherGroup { group, groups, expected, expected_groups });
+            return Err(RestoreError::OtherGroup { group, groups, expected, expected_groups });
         }
         self.state.version = header.version;
         self.at = Section::Features;
         Ok(())
     }
 
-    fn features(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn features(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         self.state.features = read("feature level", input, item::features)?;
         self.at = Section::Users;
         Ok(())
     }
 
-    fn user(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn user(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let user = read("user", input, users::user)?;
         if self.last_user.as_ref().is_some_and(|last| *last >= user.name) {
             return Err(invalid("user", "sort order"));
@@ -216,7 +216,7 @@ impl Builder {
         Ok(())
     }
 
-    fn group(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn group(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let group = read("consumer group", input, item::group)?;
         self.at = Section::Groups;
         let name = group.group.name.clone();
@@ -229,22 +229,22 @@ impl Builder {
         Ok(())
     }
 
-    fn classic_group(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn classic_group(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         const ITEM: &str = "classic consumers";
         let name = self.last_group.clone().filter(|name| !self.state.classic.contains_key(name));
         let group = read(ITEM, input, crate::classic::codec::group)?;
-        self.state.classic.insert(name.ok_or(SnapshotError::Misplaced { item: ITEM })?, group.into());
+        self.state.classic.insert(name.ok_or(RestoreError::Misplaced { item: ITEM })?, group.into());
         Ok(())
     }
 
-    fn auto_created(&mut self) -> Result<(), SnapshotError> {
+    fn auto_created(&mut self) -> Result<(), RestoreError> {
         let group = self.last_group.as_ref().and_then(|name| self.state.groups.get_mut(name));
         let group = group.filter(|group| !group.auto_created);
         group.ok_or(invalid("consumer group", "creation"))?.auto_created = true;
         Ok(())
     }
 
-    fn topic(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn topic(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let topic = read("topic", input, item::topic)?;
         if self.finish_topic()?.is_some_and(|last| last >= topic.name) {
             return Err(invalid("topic", "sort order"));
@@ -255,7 +255,7 @@ impl Builder {
         Ok(())
     }
 
-    fn subscription(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn subscription(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         const ITEM: &str = "subscription";
         let group = Revision(read(ITEM, input, |input| input.u64_le("consumer group"))?);
         let next_queue = read(ITEM, input, |input| input.u32_le("next queue"))?;
@@ -265,7 +265,7 @@ impl Builder {
     }
 
     /// Completes the current topic and returns its name, if there is one.
-    fn finish_topic(&mut self) -> Result<Option<TopicName>, SnapshotError> {
+    fn finish_topic(&mut self) -> Result<Option<TopicName>, RestoreError> {
         let Some(topic) = self.topic.take() else { return Ok(None) };
         let state = topic.finish()?;
         let name = state.topic.name.clone();
@@ -276,7 +276,7 @@ impl Builder {
         Ok(Some(name))
     }
 
-    fn copy(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn copy(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         const ITEM: &str = "copied message";
         self.finish_topic()?;
         self.at = Section::Copies;
@@ -289,7 +289,7 @@ impl Builder {
         }
     }
 
-    fn end(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    fn end(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let totals: Totals = read("end", input, item::totals)?;
         self.finish_topic()?;
         if !self.state.topics.values().all(|topic| topic.tags.is_complete()) {

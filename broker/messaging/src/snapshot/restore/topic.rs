@@ -1,6 +1,6 @@
 //! Restores a topic: first its tags, then its queues, then its subscriptions.
 
-use super::{SnapshotError, invalid, read};
+use super::{RestoreError, invalid, read};
 use crate::codec::fields::Reader;
 use crate::consumers::concurrent::ConcurrentCursor;
 use crate::consumers::cursor::Cursor;
@@ -47,33 +47,33 @@ impl TopicBuilder {
         Self { state, share, queue: None, subscription: None, last_subscription: None }
     }
 
-    pub(super) fn tag(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    pub(super) fn tag(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let text = read("tag", input, |input| input.text("text"))?;
         if self.state.tags.restore(text) { Ok(()) } else { Err(invalid("tag", "text")) }
     }
 
-    pub(super) fn free_tag(&mut self) -> Result<(), SnapshotError> {
+    pub(super) fn free_tag(&mut self) -> Result<(), RestoreError> {
         if self.state.tags.restore_free() { Ok(()) } else { Err(invalid("tag", "number")) }
     }
 
-    pub(super) fn queue(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    pub(super) fn queue(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let end = read("queue", input, |input| input.u64_le("end"))?;
         self.finish_queue()?;
         if self.state.queues.len() == self.share {
-            return Err(SnapshotError::Misplaced { item: "queue" });
+            return Err(RestoreError::Misplaced { item: "queue" });
         }
         self.queue = Some((QueueIndex::default(), end));
         Ok(())
     }
 
-    pub(super) fn chunk(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    pub(super) fn chunk(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
         let tags = &self.state.tags;
         let chunk = read("chunk", input, |input| Chunk::decode(input, tags))?;
-        let (index, _) = self.queue.as_mut().ok_or(SnapshotError::Misplaced { item: "chunk" })?;
+        let (index, _) = self.queue.as_mut().ok_or(RestoreError::Misplaced { item: "chunk" })?;
         if index.restore_chunk(chunk) { Ok(()) } else { Err(invalid("chunk", "position in its queue")) }
     }
 
-    fn finish_queue(&mut self) -> Result<(), SnapshotError> {
+    fn finish_queue(&mut self) -> Result<(), RestoreError> {
         if let Some((mut index, end)) = self.queue.take() {
             if !index.restore_end(end, &mut self.state.tags) {
                 return Err(invalid("queue", "end"));
@@ -89,7 +89,7 @@ impl TopicBuilder {
         order: DeliveryOrder,
         next_queue: u32,
         attempts: Vec<(u64, DeliveryToken)>,
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<(), RestoreError> {
         self.finish_queues()?;
         self.finish_subscription()?;
         if self.last_subscription.is_some_and(|last| last >= group) {
@@ -107,8 +107,8 @@ impl TopicBuilder {
         Ok(())
     }
 
-    pub(super) fn cursor(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
-        const MISPLACED: SnapshotError = SnapshotError::Misplaced { item: "cursor" };
+    pub(super) fn cursor(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
+        const MISPLACED: RestoreError = RestoreError::Misplaced { item: "cursor" };
         let open = self.subscription.as_mut().ok_or(MISPLACED)?;
         let index = self.state.queues.get(open.cursors.len()).ok_or(MISPLACED)?;
         let next = read("cursor", input, |input| input.u64_le("next offset"))?;
@@ -130,12 +130,12 @@ impl TopicBuilder {
         Ok(())
     }
 
-    fn finish_queues(&mut self) -> Result<(), SnapshotError> {
+    fn finish_queues(&mut self) -> Result<(), RestoreError> {
         self.finish_queue()?;
         if self.state.queues.len() == self.share { Ok(()) } else { Err(invalid("topic", "number of queues")) }
     }
 
-    fn finish_subscription(&mut self) -> Result<(), SnapshotError> {
+    fn finish_subscription(&mut self) -> Result<(), RestoreError> {
         if let Some(OpenSubscription { group, order: _, next_queue, attempts, cursors }) =
             self.subscription.take()
         {
@@ -149,7 +149,7 @@ impl TopicBuilder {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Result<TopicState, SnapshotError> {
+    pub(super) fn finish(mut self) -> Result<TopicState, RestoreError> {
         self.finish_queues()?;
         self.finish_subscription()?;
         Ok(self.state)
