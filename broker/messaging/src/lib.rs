@@ -53,7 +53,7 @@ pub use query::QueueProgress;
 pub use queues::publish::DEDUPLICATION_WINDOW_MS;
 pub use queues::tags::{MAX_TAG_BYTES, MAX_TAGS};
 pub use retention::copy_forward::KeptMessage;
-pub use retention::{Retention, SegmentInfo, trim_point};
+pub use retention::{RetainedSegment, Retention, trim_point};
 pub use scheduled::half_messages::{FIRST_CHECK_MS, MAX_CHECKS, MAX_HALF_AGE_MS};
 pub use scheduled::transactions::HalfMessage;
 pub use snapshot::{FrozenState, Restore, RestoreError, SnapshotParts};

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use mainstay_consensus::{ElectionRole, Event, MemberView};
-use mainstay_messaging::{Command, FeatureLevel, Retention, SegmentInfo, Trim, trim_point};
+use mainstay_messaging::{Command, FeatureLevel, RetainedSegment, Retention, Trim, trim_point};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Epoch, LogIndex, NodeId};
 use mainstay_storage::{LogBase, Space};
@@ -233,7 +233,7 @@ impl Replica {
     }
 }
 
-fn segment(segment: &mainstay_storage::SegmentInfo) -> SegmentInfo {
+fn segment(segment: &mainstay_storage::SegmentInfo) -> RetainedSegment {
     let mainstay_storage::SegmentInfo { first, last, file_bytes, newest, .. } = *segment;
-    SegmentInfo { first, last, bytes: file_bytes, newest }
+    RetainedSegment { first, last, bytes: file_bytes, newest }
 }

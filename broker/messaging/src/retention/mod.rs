@@ -22,7 +22,7 @@ pub struct Retention {
 
 /// A log segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SegmentInfo {
+pub struct RetainedSegment {
     pub first: LogIndex,
     pub last: LogIndex,
     pub bytes: u64,
@@ -37,17 +37,17 @@ pub struct SegmentInfo {
 /// returns true.
 pub fn trim_point(
     policy: &Retention,
-    segments: &[SegmentInfo],
+    segments: &[RetainedSegment],
     unconsumed_from: Option<LogIndex>,
     now: Timestamp,
 ) -> Option<LogIndex> {
-    let too_old = |segment: &&SegmentInfo| {
+    let too_old = |segment: &&RetainedSegment| {
         policy.max_age_ms.is_some_and(|max_age| now.millis_since(segment.newest) > max_age)
     };
     let by_age = segments.iter().take_while(too_old).count();
 
     let mut bytes = segments.iter().fold(0u64, |sum, segment| sum.saturating_add(segment.bytes));
-    let too_much = |segment: &&SegmentInfo| {
+    let too_much = |segment: &&RetainedSegment| {
         let over = policy.max_bytes.is_some_and(|max_bytes| bytes > max_bytes);
         bytes = bytes.saturating_sub(segment.bytes);
         over && unconsumed_from.is_none_or(|from| segment.last < from)
@@ -70,8 +70,8 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     /// Segments of ten batches and 100 bytes, one per hour.
-    fn segments(count: u64) -> Vec<SegmentInfo> {
-        let segment = |n: u64| SegmentInfo {
+    fn segments(count: u64) -> Vec<RetainedSegment> {
+        let segment = |n: u64| RetainedSegment {
             first: LogIndex(1 + 10 * n),
             last: LogIndex(10 + 10 * n),
             bytes: 100,
@@ -124,7 +124,7 @@ mod tests {
     #[derive(Debug, Clone)]
     struct Case {
         policy: Retention,
-        segments: Vec<SegmentInfo>,
+        segments: Vec<RetainedSegment>,
         unconsumed_from: Option<LogIndex>,
         now: Timestamp,
     }
@@ -141,7 +141,7 @@ mod tests {
             let segment = |(batches, bytes, millis): (u64, u64, u64)| {
                 let first = LogIndex(last + 1);
                 (last, newest) = (last + batches, newest + millis);
-                SegmentInfo { first, last: LogIndex(last), bytes, newest: Timestamp(newest) }
+                RetainedSegment { first, last: LogIndex(last), bytes, newest: Timestamp(newest) }
             };
             shapes.into_iter().map(segment).collect()
         });
@@ -197,7 +197,7 @@ mod tests {
             prop_assert!(next.trim_point() >= through);
             if let Some(newest) = next.segments.last().copied() {
                 let first = newest.last.next();
-                next.segments.push(SegmentInfo { first, last: first, bytes, newest: newest.newest });
+                next.segments.push(RetainedSegment { first, last: first, bytes, newest: newest.newest });
             }
             prop_assert!(next.trim_point() >= through);
         }
