@@ -43,7 +43,7 @@ impl Replica {
             Action::Append(batches) => self.append(batches),
             Action::Truncate { keep, fate } => self.truncate(keep, fate)?,
             Action::Rewind { through } => self.rewind(through)?,
-            Action::Send { to, message } => self.peers.send(to, self.vitals(), message),
+            Action::Send { to, message } => self.peers.send(to, self.health(), message),
             Action::SendEntries { to, header, from, through } => {
                 let unsent = self.send_entries(to, header, from, through)?;
                 if let Some(from) = unsent
@@ -132,7 +132,7 @@ impl Replica {
                 read => read.map_err(|error| unreadable(&error))?,
             };
             let Some(last) = batches.last().map(Batch::id) else { return Ok(None) };
-            self.peers.send(to, self.vitals(), Message::Append(Append { header, batches }));
+            self.peers.send(to, self.health(), Message::Append(Append { header, batches }));
             header.prev = last;
             next = last.index.next();
         }

@@ -21,10 +21,10 @@ impl Replica {
             Input::FilterEvaluated(evaluated) => self.filter_evaluated(evaluated, now),
             Input::GiveBack(undelivered) => self.give_back(undelivered, now),
             Input::Query(query) => query(&self.state, self.stamp()),
-            Input::Peer { from, vitals, message } => {
-                self.observe_peer_clock(from, vitals.clock, &message, now);
-                self.update_peer_space(from, vitals.space);
-                self.retention.record_requested |= vitals.needs_record;
+            Input::Peer { from, health, message } => {
+                self.observe_peer_clock(from, health.clock, &message, now);
+                self.update_peer_space(from, health.space);
+                self.retention.record_requested |= health.needs_record;
                 if let Message::AppendResponse(response) = &message {
                     self.peers.answered(from, response);
                 }

@@ -10,7 +10,7 @@ use mainstay_messaging::ClockStep;
 use mainstay_record::{NodeId, Timestamp};
 use tracing::{info, warn};
 
-use super::host::Vitals;
+use super::host::PeerHealth;
 use super::replica::Replica;
 
 impl Replica {
@@ -31,9 +31,9 @@ impl Replica {
     }
 
     /// The health of this replica, for messages to other members.
-    pub(super) fn vitals(&self) -> Vitals {
+    pub(super) fn health(&self) -> PeerHealth {
         let clock = self.log_clock.reported(self.clock.wall(), self.clock.now().0);
-        Vitals { clock: Some(clock), space: self.space, needs_record: self.needs_record() }
+        PeerHealth { clock: Some(clock), space: self.space, needs_record: self.needs_record() }
     }
 
     /// Takes note of the clock that another node has just reported. Only members count.

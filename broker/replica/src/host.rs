@@ -46,7 +46,7 @@ pub trait Clock: Send {
 
 /// The connections to the other replicas. Messages may be lost.
 pub trait Peers: Send {
-    fn send(&self, to: NodeId, vitals: Vitals, message: Message);
+    fn send(&self, to: NodeId, health: PeerHealth, message: Message);
     fn is_connected(&self, node: NodeId) -> bool;
     /// Whether more batches may be sent to the replica now.
     fn has_room(&self, to: NodeId) -> bool;
@@ -64,7 +64,7 @@ pub trait Peers: Send {
 
 /// The health of a replica, sent with every message to another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Vitals {
+pub struct PeerHealth {
     /// The sender's clock. `None` from brokers that do not send it.
     pub clock: Option<Timestamp>,
     /// The free space on the sender's disk.

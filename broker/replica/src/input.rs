@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use super::copy_forward::Copies;
 use super::error::{ProposeError, ReceiveError};
 use super::held_pulls::HeldPull;
-use super::host::Vitals;
+use super::host::PeerHealth;
 use super::polls::{FilterEvaluated, PropertyFilter};
 use super::snapshot_transfer::{TransferEnded, TransferStep};
 use super::snapshots::SnapshotWritten;
@@ -52,7 +52,7 @@ pub enum Input {
     Query(StateQuery),
     Peer {
         from: NodeId,
-        vitals: Vitals,
+        health: PeerHealth,
         message: Message,
     },
     PeerGone(NodeId),

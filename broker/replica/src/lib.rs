@@ -36,7 +36,7 @@ mod view;
 
 pub use error::{LoadError, ProposeError, ReceiveError};
 pub use held_pulls::HeldPull;
-pub use host::{Clock, Host, Job, Jobs, JoinStatus, KnownPeer, Metrics, Peers, SnapshotTransfer, Vitals};
+pub use host::{Clock, Host, Job, Jobs, JoinStatus, KnownPeer, Metrics, PeerHealth, Peers, SnapshotTransfer};
 pub use input::{
     Ended, Input, Inputs, OrderError, Poll, Proposal, Seen, StateQuery, Undelivered, order_deadline,
 };

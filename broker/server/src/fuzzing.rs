@@ -6,14 +6,15 @@ use mainstay_consensus::Message;
 use mainstay_proto::replication::{Envelope, RefillBatches, RefillBegin};
 use mainstay_proto::rocketmq::{FilterExpression, FilterType};
 use mainstay_record::{NodeId, Timestamp};
-use mainstay_replica::Vitals;
+use mainstay_replica::PeerHealth;
 use mainstay_storage::Space;
 use prost::Message as _;
 
 use crate::peers::replication;
 use crate::rocketmq;
 
-const VITALS: Vitals = Vitals { clock: Some(Timestamp(1_000_000)), space: Space::Low, needs_record: false };
+const VITALS: PeerHealth =
+    PeerHealth { clock: Some(Timestamp(1_000_000)), space: Space::Low, needs_record: false };
 
 /// A message from another replica.
 pub fn envelope(bytes: Bytes) -> Option<(NodeId, Message)> {

@@ -8,7 +8,7 @@ use mainstay_consensus::{AppendResponse, Message};
 use mainstay_messaging::FeatureLevel;
 use mainstay_record::NodeId;
 use mainstay_replica::{
-    Input, Job, Jobs, JoiningReplica, KnownPeer, Peers, Replica, SnapshotTransfer, Vitals,
+    Input, Job, Jobs, JoiningReplica, KnownPeer, PeerHealth, Peers, Replica, SnapshotTransfer,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -80,8 +80,8 @@ pub(super) struct ReplicaConnections {
 }
 
 impl Peers for ReplicaConnections {
-    fn send(&self, to: NodeId, vitals: Vitals, message: Message) {
-        self.outbox.send(to, vitals, message);
+    fn send(&self, to: NodeId, health: PeerHealth, message: Message) {
+        self.outbox.send(to, health, message);
     }
 
     fn is_connected(&self, node: NodeId) -> bool {

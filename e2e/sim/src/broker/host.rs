@@ -8,7 +8,7 @@ use mainstay_consensus::{AppendResponse, Message, Moment, View};
 use mainstay_messaging::{Command, FeatureLevel, Outcome};
 use mainstay_record::{Batch, LogIndex, NodeId, Timestamp};
 use mainstay_replica::{
-    Clock, Host, Job, Jobs, KnownPeer, Metrics, Peers, ReadHandle, Replica, SnapshotTransfer, Vitals,
+    Clock, Host, Job, Jobs, KnownPeer, Metrics, PeerHealth, Peers, ReadHandle, Replica, SnapshotTransfer,
 };
 use parking_lot::Mutex;
 
@@ -56,7 +56,7 @@ pub(super) type StartedTransfer = (u64, SnapshotTransfer);
 /// Requests of the replica in this step that are not passed on yet.
 #[derive(Default)]
 struct Pending {
-    messages: Vec<(NodeId, Vitals, Message)>,
+    messages: Vec<(NodeId, PeerHealth, Message)>,
     jobs: Vec<Job>,
     transfers: Vec<StartedTransfer>,
     cancelled: Vec<u64>,
@@ -141,9 +141,9 @@ impl SimulatedHost {
             let pending = &mut self.shared.lock().pending;
             (std::mem::take(&mut pending.messages), std::mem::take(&mut pending.jobs))
         };
-        for (to, vitals, message) in messages {
+        for (to, health, message) in messages {
             context.oracle.message_sent(node, &message, replica.consensus());
-            context.effects.push(Effect::Send { to, vitals, message });
+            context.effects.push(Effect::Send { to, health, message });
         }
         context.effects.extend(jobs.into_iter().map(|job| Effect::BackgroundJob(BackgroundJob(job))));
     }
@@ -181,7 +181,7 @@ impl Clock for SimulatedHost {
 }
 
 impl Peers for SimulatedHost {
-    fn send(&self, to: NodeId, vitals: Vitals, message: Message) {
+    fn send(&self, to: NodeId, health: PeerHealth, message: Message) {
         let mut shared = self.shared.lock();
         if let Message::Append(append) = &message
             && let Some(last) = append.batches.last()
@@ -189,7 +189,7 @@ impl Peers for SimulatedHost {
             let now = shared.now.moment;
             shared.windows.entry(to).or_default().0.push_back((last.index(), now));
         }
-        shared.pending.messages.push((to, vitals, message));
+        shared.pending.messages.push((to, health, message));
     }
 
     fn is_connected(&self, node: NodeId) -> bool {

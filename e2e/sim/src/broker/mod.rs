@@ -22,7 +22,7 @@ use mainstay_consensus::{Message, Moment};
 use mainstay_messaging::{Revision, TransactionId};
 use mainstay_operator::group::host::{Answer, BrokerRequest, CallError};
 use mainstay_record::{NodeId, Timestamp};
-use mainstay_replica::{Clock as _, Input as ReplicaInput, Inputs, Job, ReadHandle, Replica, Vitals};
+use mainstay_replica::{Clock as _, Input as ReplicaInput, Inputs, Job, PeerHealth, ReadHandle, Replica};
 use mainstay_storage::{DataFolder, LogEvent};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -76,7 +76,7 @@ impl fmt::Debug for BackgroundJob {
 pub(crate) enum Effect {
     Send {
         to: NodeId,
-        vitals: Vitals,
+        health: PeerHealth,
         message: Message,
     },
     Reply {
@@ -122,7 +122,7 @@ pub(crate) enum Input {
     Wake,
     Peer {
         from: NodeId,
-        vitals: Vitals,
+        health: PeerHealth,
         message: Message,
     },
     PeerGone(NodeId),
@@ -208,9 +208,9 @@ impl Broker {
     fn handle(&mut self, input: Input, context: &mut Context<'_>) {
         match input {
             Input::Wake => {}
-            Input::Peer { from, vitals, message } => {
+            Input::Peer { from, health, message } => {
                 self.host.heard(from, context.now);
-                self.send(ReplicaInput::Peer { from, vitals, message });
+                self.send(ReplicaInput::Peer { from, health, message });
             }
             Input::PeerGone(peer) => {
                 self.host.lost(peer);

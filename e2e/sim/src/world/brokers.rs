@@ -142,12 +142,12 @@ impl World {
         let incarnation = self.machines[node].incarnation;
         self.trace.print(self.now, || format!("    node {node}: {effect:?}"));
         match effect {
-            Effect::Send { to, vitals, message } => {
+            Effect::Send { to, health, message } => {
                 let from = self.machines[node].id;
                 let Some(place) = self.directory.place(to) else { return };
                 for delay in self.network.messages(endpoint(node), endpoint(place), self.now, &mut self.rng) {
                     let message = message.clone();
-                    self.after(delay, SimEvent::PeerMessage { node: place, from, to, vitals, message });
+                    self.after(delay, SimEvent::PeerMessage { node: place, from, to, health, message });
                 }
             }
             Effect::Transfer { to, part } => {

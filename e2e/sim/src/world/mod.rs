@@ -24,7 +24,7 @@ use mainstay_consensus::{Message, Mode};
 use mainstay_messaging::TransactionId;
 use mainstay_operator::group::host::BrokerRequest;
 use mainstay_record::NodeId;
-use mainstay_replica::Vitals;
+use mainstay_replica::PeerHealth;
 use mainstay_storage::{Flush, LogEvent, MemFileSystem};
 
 use crate::api::{Api, ApiRequest};
@@ -50,7 +50,7 @@ pub(crate) enum SimEvent {
     Start { node: usize },
     Exit { node: usize, incarnation: u64 },
     Wake { node: usize, incarnation: u64 },
-    PeerMessage { node: usize, from: NodeId, to: NodeId, vitals: Vitals, message: Message },
+    PeerMessage { node: usize, from: NodeId, to: NodeId, health: PeerHealth, message: Message },
     PeerGone { node: usize, peer: NodeId },
     LogEvent { node: usize, incarnation: u64, event: LogEvent },
     SyncEnded { node: usize, incarnation: u64 },
@@ -242,10 +242,10 @@ impl World {
                     self.input(node, Input::Wake);
                 }
             }
-            SimEvent::PeerMessage { node, from, to, vitals, message } => {
+            SimEvent::PeerMessage { node, from, to, health, message } => {
                 // As in a real broker, a message to an earlier replica of this machine is ignored.
                 if self.machines[node].id == to {
-                    self.input(node, Input::Peer { from, vitals, message });
+                    self.input(node, Input::Peer { from, health, message });
                 }
             }
             SimEvent::PeerGone { node, peer } => self.input(node, Input::PeerGone(peer)),

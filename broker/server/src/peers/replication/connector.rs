@@ -224,7 +224,7 @@ impl Connector {
             let message = queue.recv().await?;
             Some((message, queue))
         });
-        let envelopes = messages.map(move |(vitals, message)| wire::encode(from, to, vitals, message));
+        let envelopes = messages.map(move |(health, message)| wire::encode(from, to, health, message));
         client.deliver(envelopes).await?;
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use mainstay_consensus::{AppendResponse, Message};
 use mainstay_record::{LogIndex, NodeId};
-use mainstay_replica::Vitals;
+use mainstay_replica::PeerHealth;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc;
 
@@ -27,7 +27,7 @@ pub(crate) struct Outbox {
 
 #[derive(Debug)]
 struct SendQueue {
-    messages: mpsc::UnboundedSender<(Vitals, Message)>,
+    messages: mpsc::UnboundedSender<(PeerHealth, Message)>,
     queued_bytes: Arc<AtomicUsize>,
     in_flight: Mutex<InFlight>,
 }
@@ -43,7 +43,7 @@ struct InFlight {
 /// The receiving end of a [`SendQueue`], for the connection that sends the messages.
 #[derive(Debug)]
 pub(crate) struct SendQueueReceiver {
-    messages: mpsc::UnboundedReceiver<(Vitals, Message)>,
+    messages: mpsc::UnboundedReceiver<(PeerHealth, Message)>,
     queued_bytes: Arc<AtomicUsize>,
 }
 
@@ -116,13 +116,13 @@ impl Outbox {
     }
 
     /// Queues a message, together with the condition of this replica.
-    pub(crate) fn send(&self, to: NodeId, vitals: Vitals, message: Message) {
+    pub(crate) fn send(&self, to: NodeId, health: PeerHealth, message: Message) {
         let queues = self.queues.read();
         let Some(queue) = queues.get(&to) else { return };
         let size = size_of_message(&message);
         queue.in_flight.lock().sent(&message);
         if queue.queued_bytes.fetch_add(size, Ordering::Relaxed) > 2 * self.window
-            || queue.messages.send((vitals, message)).is_err()
+            || queue.messages.send((health, message)).is_err()
         {
             queue.queued_bytes.fetch_sub(size, Ordering::Relaxed);
         }
@@ -130,10 +130,10 @@ impl Outbox {
 }
 
 impl SendQueueReceiver {
-    pub(crate) async fn recv(&mut self) -> Option<(Vitals, Message)> {
-        let (vitals, message) = self.messages.recv().await?;
+    pub(crate) async fn recv(&mut self) -> Option<(PeerHealth, Message)> {
+        let (health, message) = self.messages.recv().await?;
         self.queued_bytes.fetch_sub(size_of_message(&message), Ordering::Relaxed);
-        Some((vitals, message))
+        Some((health, message))
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut queue = outbox.connect(node);
         for index in 1..=2 {
             assert!(outbox.has_room(node));
-            outbox.send(node, Vitals::default(), append(index, 60 << 10));
+            outbox.send(node, PeerHealth::default(), append(index, 60 << 10));
             queue.recv().await.expect("the message is queued");
         }
         assert!(!outbox.has_room(node), "everything was sent, but the follower has written nothing");
@@ -187,7 +187,7 @@ mod tests {
         };
         outbox.answered(node, &response);
         assert!(outbox.has_room(node));
-        outbox.send(node, Vitals::default(), append(3, 60 << 10));
+        outbox.send(node, PeerHealth::default(), append(3, 60 << 10));
         assert!(!outbox.has_room(node));
         response.accepted = false;
         outbox.answered(node, &response);

@@ -43,10 +43,10 @@ impl ReplicationService {
             if envelope.to != self.own.node.get() {
                 continue;
             }
-            let vitals = wire::vitals(&envelope);
+            let health = wire::health(&envelope);
             let (from, message) = wire::decode(envelope)
                 .map_err(|error| Status::invalid_argument(format!("malformed message: {error}")))?;
-            if self.inputs.send(Input::Peer { from, vitals, message }).is_err() {
+            if self.inputs.send(Input::Peer { from, health, message }).is_err() {
                 return Ok(());
             }
         }

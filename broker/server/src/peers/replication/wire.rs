@@ -8,7 +8,7 @@ use mainstay_consensus::{
 use mainstay_proto::replication as proto;
 use mainstay_proto::replication::envelope;
 use mainstay_record::{Batch, BatchError, EntryId, Epoch, LogIndex, NodeId, Timestamp};
-use mainstay_replica::Vitals;
+use mainstay_replica::PeerHealth;
 use mainstay_storage::{LogBase, Space};
 
 use crate::host::SnapshotOffer;
@@ -26,7 +26,7 @@ pub(crate) enum WireError {
     Base(&'static str),
 }
 
-pub(crate) fn encode(from: NodeId, to: NodeId, vitals: Vitals, message: Message) -> proto::Envelope {
+pub(crate) fn encode(from: NodeId, to: NodeId, health: PeerHealth, message: Message) -> proto::Envelope {
     let message = match message {
         Message::VoteRequest(request) => envelope::Message::VoteRequest(proto::VoteRequest {
             epoch: Some(epoch(request.epoch)),
@@ -70,15 +70,15 @@ pub(crate) fn encode(from: NodeId, to: NodeId, vitals: Vitals, message: Message)
     proto::Envelope {
         from: from.get(),
         to: to.get(),
-        clock_ms: vitals.clock.map_or(0, |clock| clock.0),
-        space: vitals.space as u32,
-        needs_record: vitals.needs_record,
+        clock_ms: health.clock.map_or(0, |clock| clock.0),
+        space: health.space as u32,
+        needs_record: health.needs_record,
         message: Some(message),
     }
 }
 
 /// The condition of the sending replica.
-pub(crate) fn vitals(envelope: &proto::Envelope) -> Vitals {
+pub(crate) fn health(envelope: &proto::Envelope) -> PeerHealth {
     let space = match envelope.space {
         0 => Space::Plenty,
         1 => Space::Low,
@@ -86,7 +86,7 @@ pub(crate) fn vitals(envelope: &proto::Envelope) -> Vitals {
         _ => Space::Exhausted,
     };
     let clock = (envelope.clock_ms > 0).then_some(Timestamp(envelope.clock_ms));
-    Vitals { clock, space, needs_record: envelope.needs_record }
+    PeerHealth { clock, space, needs_record: envelope.needs_record }
 }
 
 /// The sender and its message.
@@ -269,7 +269,8 @@ mod tests {
         ]
     }
 
-    const VITALS: Vitals = Vitals { clock: Some(Timestamp(77)), space: Space::Scarce, needs_record: true };
+    const VITALS: PeerHealth =
+        PeerHealth { clock: Some(Timestamp(77)), space: Space::Scarce, needs_record: true };
 
     #[test]
     fn messages_survive_encoding() {
@@ -277,7 +278,7 @@ mod tests {
             let bytes = encode(node(1), node(2), VITALS, message.clone()).encode_to_vec();
             let envelope = proto::Envelope::decode(bytes::Bytes::from(bytes)).unwrap();
             assert_eq!((envelope.from, envelope.to), (1, 2));
-            assert_eq!(vitals(&envelope), VITALS);
+            assert_eq!(health(&envelope), VITALS);
             assert_eq!(decode(envelope).unwrap(), (node(1), message));
         }
     }
