@@ -158,7 +158,7 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
             (STORAGE, "crash_points", "an_operation_that_fails_once_never_leads_to_a_false_report")
         }
         Fault::ReportBeforeFsync => {
-            (STORAGE, "crash_points", "what_the_writer_thread_reports_durable_survives_a_power_cut")
+            (STORAGE, "crash_points", "batches_that_the_writer_thread_reports_durable_survive_a_power_cut")
         }
         Fault::ForgetFolderSync | Fault::RenameUnsynced => (STORAGE, "data_folder", FOLDER),
         Fault::CutDamage | Fault::SkipChecksum => (STORAGE, "recovery", FLIPPED),

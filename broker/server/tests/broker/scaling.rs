@@ -204,7 +204,7 @@ async fn a_broker_that_was_removed_while_it_was_away_can_be_added_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_removed_leader_had_not_replicated_is_quarantined_when_it_returns() {
+async fn the_unreplicated_tail_of_a_removed_leader_is_quarantined_when_it_returns() {
     let group = Group::start(Plan { replication: "mode = \"async\"", members: 2, ..Plan::raft() }).await;
     lead(&group, 0, 1).await;
     prepare_topic(&group.handle(0)).await;

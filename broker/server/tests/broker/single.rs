@@ -20,7 +20,7 @@ async fn single() -> Group {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_survives_a_stop_and_a_kill() {
+async fn acknowledged_messages_survive_a_stop_and_a_kill() {
     let mut group = single().await;
     let mut expected = Vec::new();
     for round in 0..3 {

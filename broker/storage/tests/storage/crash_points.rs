@@ -367,7 +367,7 @@ fn the_same_seed_gives_the_same_disk() {
 }
 
 #[test]
-fn what_the_writer_thread_reports_durable_survives_a_power_cut() {
+fn batches_that_the_writer_thread_reports_durable_survive_a_power_cut() {
     for seed in 0..120 {
         let fs = MemFileSystem::new(seed);
         let (log, _, events) = open(&fs, options(DIRECTORY)).unwrap();

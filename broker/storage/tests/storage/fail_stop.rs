@@ -30,7 +30,7 @@ fn after_a_failed_fdatasync_the_core_writes_nothing_more() {
 }
 
 #[test]
-fn what_recovery_finds_after_a_failed_fdatasync_is_really_on_the_disk() {
+fn batches_recovered_after_a_failed_fdatasync_are_really_on_the_disk() {
     // The page cache shows the batch and counts it as clean. So reading it proves nothing, and syncing it does nothing.
     let fs = MemFileSystem::new(2);
     let mut model = LogModel::new();

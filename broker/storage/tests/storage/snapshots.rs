@@ -47,7 +47,7 @@ fn read(store: &SnapshotStore, snapshot: &Snapshot) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_written_is_read_and_the_newest_two_are_kept() {
+fn written_snapshots_are_read_and_the_newest_two_are_kept() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(Arc::new(RealFileSystem), folder.path(), GROUP).unwrap();
     assert_eq!(store.newest().unwrap(), None);

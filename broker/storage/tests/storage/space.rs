@@ -95,7 +95,7 @@ fn full(seed: u64) -> (MemFileSystem, Log, Events, LogModel) {
 }
 
 #[test]
-fn what_fits_on_a_full_disk_is_durable_while_the_rest_waits() {
+fn batches_that_fit_on_a_full_disk_are_durable_while_the_rest_waits() {
     let (_fs, log, events, model) = full(6);
     let fitting = log.segments().last().unwrap().last;
     assert!(LogIndex(12) < fitting && fitting < model.last().index, "{fitting}");

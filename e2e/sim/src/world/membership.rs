@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Somebody applies a spec with another mode. A group that may never lose a message keeps to the modes that promise
+    /// A user applies a spec with another mode. A group that may never lose a message keeps to the modes that promise
     /// the same.
     pub(super) fn change_mode(&mut self) {
         let modes: &[SpecMode] = match self.plan.kind {
@@ -90,7 +90,7 @@ impl World {
         });
     }
 
-    /// Somebody applies a spec with any number of replicas that fits the mode.
+    /// A user applies a spec with any number of replicas that fits the mode.
     pub(super) fn scale(&mut self) {
         let fits = |replicas: &usize| self.plan.kind != Kind::Raft || replicas % 2 == 1;
         let sizes: Vec<usize> = (1..=self.plan.members()).filter(fits).collect();
