@@ -88,6 +88,9 @@ impl Core {
     }
 
     /// Tells the successor to campaign as soon as it has the whole log and all of it is committed.
+    ///
+    /// A leader that cannot persist its log may never commit it. It hands over at the time limit, since the successor
+    /// may find a write quorum without it.
     pub(crate) fn advance_transfer(&mut self, now: Moment, out: &mut Vec<Action>) {
         let last: LogIndex = self.log.last().index;
         let until = now.plus(self.config.timing.election.start);
@@ -95,7 +98,8 @@ impl Core {
         let epoch = leader.epoch;
         let Some(transfer) = &mut leader.transfer else { return };
         let caught_up = leader.peers.iter().any(|peer| peer.id == transfer.to && peer.matched == last);
-        if transfer.stage == Stage::CatchingUp && caught_up && self.commit == last {
+        let is_stuck = now >= transfer.until && self.log.persisted() < last;
+        if transfer.stage == Stage::CatchingUp && caught_up && (self.commit == last || is_stuck) {
             transfer.stage = Stage::Released;
             transfer.until = until;
             out.push(Action::Send { to: transfer.to, message: Message::TimeoutNow(TimeoutNow { epoch }) });
@@ -104,6 +108,7 @@ impl Core {
 
     /// Ends a transfer that took too long. Returns whether this node still leads.
     pub(crate) fn transfer_tick(&mut self, now: Moment, out: &mut Vec<Action>) -> bool {
+        self.advance_transfer(now, out);
         let State::Leader(leader) = &mut self.state else { return false };
         let epoch = leader.epoch;
         match leader.transfer {

@@ -71,6 +71,21 @@ fn a_successor_that_cannot_catch_up_costs_bounded_time() {
 }
 
 #[test]
+fn a_leader_that_cannot_persist_hands_over_although_its_log_is_not_committed() {
+    let (mut rig, leader) = Rig::with_leader(Mode::Raft, 3);
+    let to = leader % 3 + 1;
+    rig.down.insert(to % 3 + 1);
+    rig.persists = false;
+    rig.propose(leader).unwrap();
+    let last = rig.view(leader).last;
+    rig.step(to, Event::Persisted { last }).unwrap();
+    rig.step(leader, Event::StepDown { to: Some(node(to)) }).unwrap();
+    assert_eq!(rig.leader(), Some(leader), "the disk may only be slow");
+    rig.pass(millis(1605));
+    assert_eq!(rig.leader(), Some(to));
+}
+
+#[test]
 fn the_group_recovers_if_the_successor_fails_after_the_lease_was_released() {
     for mode in [Mode::Raft, SYNC] {
         let (mut rig, leader) = Rig::with_leader(mode, 3);
