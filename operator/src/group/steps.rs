@@ -142,7 +142,9 @@ fn write_status(action: &Action, may_retry: bool, group: &GroupState, host: &dyn
         }
         Action::Publish(new) => {
             let (order, membership) = (status.order.take(), status.membership.take());
-            *status = BrokerGroupStatus { order, membership, ..(**new).clone() };
+            // After a conflict, the spec may ask for more replicas than it did when this status was decided.
+            let member_pods = new.member_pods.max(status.member_pods.min(Some(group.object.spec.replicas)));
+            *status = BrokerGroupStatus { order, membership, member_pods, ..(**new).clone() };
         }
         _ => {}
     }

@@ -4,7 +4,7 @@ use mainstay_operator::group::decide::{
     action::Action,
     decide,
     memory::Memory,
-    observed::{DiskState, Mode, Observed, PodState, Report},
+    observed::{DiskState, Mode, Observed, PodState},
 };
 
 use crate::groups::*;
@@ -18,16 +18,12 @@ fn condition(observed: &Observed, type_: &str) -> (bool, String, String) {
     (found.status == "True", found.reason, found.message)
 }
 
-fn broker(observed: &mut Observed, ordinal: usize) -> &mut Report {
-    observed.members[ordinal].report.as_mut().expect("answers")
-}
-
 #[test]
 fn a_full_disk_is_named_if_new_messages_are_refused() {
     let mut observed = led(SYNC, 3, 0, 1);
-    broker(&mut observed, 1).disk = DiskState::Full;
+    report_of(&mut observed, 1).disk = DiskState::Full;
     assert!(condition(&observed, "Writable").0, "the other replicas are enough");
-    broker(&mut observed, 0).short_of_space = true;
+    report_of(&mut observed, 0).short_of_space = true;
     let (status, reason, message) = condition(&observed, "Writable");
     assert_eq!((status, reason.as_str()), (false, "NotEnoughDiskSpace"));
     assert!(message.starts_with("not enough disk space on orders-0-1: orders-0-0 refuses"), "{message}");
@@ -46,14 +42,14 @@ fn a_disk_that_does_not_answer_counts_if_the_group_needs_it() {
         (Mode::Async, 2, 1, true),
     ] {
         let mut observed = led(mode, replicas, 0, 1);
-        broker(&mut observed, hung).disk = DiskState::Hung;
+        report_of(&mut observed, hung).disk = DiskState::Hung;
         let (status, reason, message) = condition(&observed, "Writable");
         assert_eq!(status, writable, "{mode:?} with {replicas} replicas: {message}");
         let named = reason == "DiskHung" && message.contains(&format!("orders-0-{hung}"));
         assert_eq!(named, !writable, "{reason}: {message}");
     }
     let mut observed = led(SYNC, 3, 0, 1);
-    broker(&mut observed, 1).disk = DiskState::Hung;
+    report_of(&mut observed, 1).disk = DiskState::Hung;
     observed.members[2].report = None;
     assert_eq!(condition(&observed, "Writable").1, "DiskHung", "only the leader can write");
 }
@@ -63,7 +59,7 @@ fn progress_in_the_text_of_a_problem_is_published_rarely() {
     let (mut observed, mut memory) = converged(Mode::Raft, 3);
     let mut writes = 0;
     for second in 3..63 {
-        broker(&mut observed, 1).problem = format!("receives log and snapshot: {second} of 900 MiB");
+        report_of(&mut observed, 1).problem = format!("receives log and snapshot: {second} of 900 MiB");
         let decision = decide(&observed, &memory, at(second * 1000));
         writes += decision.actions.iter().filter(|action| matches!(action, Action::Publish(_))).count();
         execute(&mut observed, &decision.actions);

@@ -166,10 +166,10 @@ fn a_pair_gets_a_leader_although_its_new_voter_still_takes_itself_for_a_learner(
 #[test]
 fn new_voters_that_have_not_received_their_membership_count_for_an_election() {
     let (mut observed, memory) = converged(SYNC, 3);
-    let restarted = broker(&mut observed, 0);
+    let restarted = report_of(&mut observed, 0);
     (restarted.role, restarted.leader, restarted.serving) = (Role::Follower, None, false);
     for ordinal in [1, 2] {
-        let new = broker(&mut observed, ordinal);
+        let new = report_of(&mut observed, ordinal);
         (new.role, new.leader, new.membership_version) = (Role::Learner, None, 0);
     }
     assert_eq!(first_candidate(&observed, memory).as_deref(), Some("orders-0-0"));

@@ -12,7 +12,7 @@ use mainstay_operator::group::decide::{
 };
 use proptest::prelude::*;
 
-use crate::groups::{at, converged, epoch, events, execute, fresh, node_id, orders, report, stop};
+use crate::groups::{at, converged, epoch, events, execute, fresh, node_id, orders, report, report_of, stop};
 use crate::membership::with_a_new_volume;
 
 const ALL_OF_TWO: Mode = Mode::Sync { min_in_sync: 2 };
@@ -46,10 +46,6 @@ fn sent(actions: &[Action]) -> Vec<(String, Membership)> {
         _ => None,
     };
     actions.iter().filter_map(send).collect()
-}
-
-fn report_of(observed: &mut Observed, ordinal: usize) -> &mut Report {
-    observed.members[ordinal].report.as_mut().expect("answers")
 }
 
 /// The leader reaches too few replicas to commit.

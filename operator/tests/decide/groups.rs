@@ -224,3 +224,7 @@ pub(crate) fn published(decision: &Decision) -> &BrokerGroupStatus {
     }
     decision.actions.iter().find_map(status).expect("publishes")
 }
+
+pub(crate) fn report_of(observed: &mut Observed, ordinal: usize) -> &mut Report {
+    observed.members[ordinal].report.as_mut().expect("answers")
+}

@@ -6,16 +6,12 @@ use mainstay_operator::group::decide::{
     action::Action,
     decide,
     memory::Memory,
-    observed::{Mode, Observed, Replication, Report, Role, Tail},
+    observed::{Mode, Observed, Replication, Role, Tail},
 };
 
 use crate::groups::*;
 use crate::membership::with_a_new_volume;
 use crate::scaling::{RAFT, leader, scale};
-
-fn report_of(observed: &mut Observed, ordinal: usize) -> &mut Report {
-    observed.members[ordinal].report.as_mut().expect("answers")
-}
 
 /// The membership changes that are requested in this time, and the events.
 fn watch(
@@ -209,6 +205,16 @@ fn an_election_does_not_wait_for_members_that_have_left() {
         let decision = decide(&observed, &memory, at(10_000));
         assert_eq!(orders(&decision), [(2, "orders-0-1".to_owned(), OrderKind::Campaign)]);
     }
+}
+
+#[test]
+fn the_recorded_pods_do_not_shrink_below_the_spec() {
+    let (mut observed, mut memory) = converged(RAFT, 3);
+    scale(&mut observed, 5, RAFT);
+    observed.recorded.member_pods = Some(5);
+    observed.members[4].report = None;
+    watch(&mut observed, &mut memory, 10..20);
+    assert_eq!(observed.recorded.member_pods, Some(5));
 }
 
 #[test]

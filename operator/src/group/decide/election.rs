@@ -162,7 +162,7 @@ fn choose<'a>(
     let kind = match mode {
         // Two campaigns have failed, so the replicas may reach the operator but not each other.
         Mode::Async if memory.failures >= 2 && highest_epoch(observed) != 0 => OrderKind::Promote,
-        Mode::Async if voters.len() < needed => OrderKind::Promote,
+        Mode::Async if answering < needed => OrderKind::Promote,
         _ => OrderKind::Campaign,
     };
     match kind {

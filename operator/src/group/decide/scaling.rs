@@ -247,5 +247,11 @@ pub fn member_pods(observed: &Observed, leader: Option<Leader<'_>>, memory: &Mem
         change.version == report.membership_version && now.since(change.at) < REQUEST_TIMEOUT
     });
     let is_certain = !report.changing && !may_begin && pods.len() == memory.voters.replication.replicas;
-    if is_certain { needed } else { needed.max(observed.member_pods()) }
+    // A later decision may add the wanted pods before it learns that a lower number was recorded.
+    let kept = if is_certain {
+        observed.member_pods().min(observed.wanted.replicas)
+    } else {
+        observed.member_pods()
+    };
+    needed.max(kept)
 }
