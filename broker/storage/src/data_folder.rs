@@ -4,6 +4,8 @@ use std::ffi::OsStr;
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
+use mainstay_record::LogIndex;
+
 use crate::error::{FolderError, IoContext, IoFailure};
 use crate::fs::{FileLock, FileSystem, make_folder, read_file, remove_if_there, replace_file, sync_parent};
 
@@ -41,14 +43,17 @@ impl DataFolder {
         &self.path
     }
 
-    /// Records an administrator's decision for the next start: the replica takes its log for complete and votes, although
-    /// it may lack acknowledged entries.
-    pub fn accept_data_loss(&self, fs: &dyn FileSystem) -> Result<(), IoFailure> {
-        replace_file(fs, &self.path.join(ACCEPTED_LOSS_FILE), &[]).map(drop)
+    /// Records an administrator's decision for the next start: the replica votes with its log, which ends at `last`,
+    /// although it may lack acknowledged entries.
+    pub fn accept_data_loss(&self, fs: &dyn FileSystem, last: LogIndex) -> Result<(), IoFailure> {
+        let text = last.0.to_string();
+        replace_file(fs, &self.path.join(ACCEPTED_LOSS_FILE), &[IoSlice::new(text.as_bytes())]).map(drop)
     }
 
-    pub fn is_data_loss_accepted(&self, fs: &dyn FileSystem) -> Result<bool, IoFailure> {
-        Ok(read_file(fs, &self.path.join(ACCEPTED_LOSS_FILE))?.is_some())
+    /// The end of the log that an administrator has accepted. A file with other content is no decision.
+    pub fn accepted_data_loss(&self, fs: &dyn FileSystem) -> Result<Option<LogIndex>, IoFailure> {
+        let text = read_file(fs, &self.path.join(ACCEPTED_LOSS_FILE))?;
+        Ok(text.and_then(|text| std::str::from_utf8(&text).ok()?.parse().ok()).map(LogIndex))
     }
 
     /// Removes the decision durably, so that it does not cover a later loss.

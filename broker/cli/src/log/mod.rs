@@ -124,10 +124,14 @@ struct RepairJson {
 }
 
 fn accept_data_loss(folder: &DataFolder, format: Format) -> anyhow::Result<()> {
-    folder.accept_data_loss(&RealFileSystem)?;
-    let sentence = "At its next start, this replica votes with the log that it has. Acknowledged messages that no \
-                    voting replica has are then lost.";
-    print_done(format, sentence, &RepairJson { done: "data loss accepted", ..RepairJson::default() })
+    let last = verify(Arc::new(RealFileSystem), folder.path())?.last.index;
+    folder.accept_data_loss(&RealFileSystem, last)?;
+    let sentence = format!(
+        "At its next start, this replica votes with its log through index {last}. Acknowledged messages that no \
+         voting replica has are then lost."
+    );
+    let done = RepairJson { done: "data loss accepted", kept_through: Some(last.0), ..RepairJson::default() };
+    print_done(format, &sentence, &done)
 }
 
 const REPUBLISH: &str =

@@ -134,16 +134,13 @@ fn a_torn_tail_is_not_damage_and_can_be_cut() {
 #[test]
 fn an_accepted_data_loss_is_recorded_for_the_next_start() {
     let (data, _) = data_folder();
-    let is_accepted = || {
-        DataFolder::open(&RealFileSystem, data.path())
-            .unwrap()
-            .is_data_loss_accepted(&RealFileSystem)
-            .unwrap()
+    let accepted = || {
+        DataFolder::open(&RealFileSystem, data.path()).unwrap().accepted_data_loss(&RealFileSystem).unwrap()
     };
-    assert!(!is_accepted());
+    assert_eq!(accepted(), None);
     let (output, text) = run(&["repair", "--accept-data-loss"], data.path());
-    assert!(output.status.success() && text.contains("At its next start"), "{text}");
-    assert!(is_accepted());
+    assert!(output.status.success() && text.contains("through index 400"), "{text}");
+    assert_eq!(accepted(), Some(LogIndex(400)));
 }
 
 #[test]

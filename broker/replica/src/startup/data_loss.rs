@@ -10,7 +10,11 @@ use std::sync::Arc;
 
 use mainstay_consensus::{LogIntegrity, Membership};
 use mainstay_planted::{Fault, planted};
-use mainstay_storage::{DataFolder, FileSystem, Log, LogOptions, StateError, StateFile, newest_membership};
+use mainstay_storage::{
+    DataFolder, FileSystem, FolderError, Log, LogOptions, StateError, StateFile, newest_membership,
+};
+
+use super::disk::{Disk, StartError};
 
 const MEMBERSHIP: &str = "membership";
 /// Exists on nodes that were added to their group later.
@@ -99,4 +103,24 @@ pub(super) fn record_loss(file: &mut StateFile, integrity: LogIntegrity) -> Resu
         "log may have lost acknowledged entries; not voting until it has caught up"
     );
     Ok(integrity)
+}
+
+/// Lets a recovering replica vote again if an administrator has decided so. Must run after all losses are recorded. The
+/// decision counts for one start, and not for a log that has become shorter since.
+pub(super) fn apply_acceptance(disk: &mut Disk, fs: &dyn FileSystem) -> Result<(), StartError> {
+    let Some(accepted) = disk.folder.accepted_data_loss(fs).map_err(FolderError::Io)? else { return Ok(()) };
+    let last = disk.recovered.last;
+    if last.index < accepted {
+        tracing::warn!(%last, %accepted, "accepted data loss ignored: the log has become shorter since");
+    } else if !disk.integrity.caught_up {
+        tracing::warn!(%last, "data loss accepted by an administrator; voting with this log");
+        disk.integrity.caught_up = true;
+        disk.integrity_file.store(&disk.integrity.encode())?;
+        // The next start would trust the membership of a complete log, so a log with an outdated one stays incomplete.
+        let lacks_newest = disk.membership.as_ref().is_some_and(|known| disk.memberships(known).is_empty());
+        if disk.recovered.memberships.is_empty() || !lacks_newest {
+            disk.log.set_complete();
+        }
+    }
+    Ok(disk.folder.clear_accepted_data_loss(fs).map_err(FolderError::Io)?)
 }

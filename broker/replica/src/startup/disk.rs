@@ -148,22 +148,8 @@ impl Disk {
                 &disk.log,
             )?;
         }
-        disk.apply_accepted_data_loss(&**fs)?;
+        data_loss::apply_acceptance(&mut disk, &**fs)?;
         Ok(disk)
-    }
-
-    /// Lets a recovering replica vote again if an administrator has decided so. Must run after all losses are recorded.
-    fn apply_accepted_data_loss(&mut self, fs: &dyn FileSystem) -> Result<(), StartError> {
-        if !self.folder.is_data_loss_accepted(fs).map_err(FolderError::Io)? {
-            return Ok(());
-        }
-        if !self.integrity.caught_up {
-            tracing::warn!(last = %self.recovered.last, "data loss accepted by an administrator; voting with this log");
-            self.integrity.caught_up = true;
-            self.integrity_file.store(&self.integrity.encode())?;
-            self.log.set_complete();
-        }
-        Ok(self.folder.clear_accepted_data_loss(fs).map_err(FolderError::Io)?)
     }
 
     /// Resets the log if an unfinished transfer has written to it; the leader then starts another one. If the log is

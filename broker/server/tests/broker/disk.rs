@@ -272,17 +272,22 @@ async fn a_replica_that_may_have_lost_entries_does_not_vote_until_it_has_caught_
 #[tokio::test(flavor = "multi_thread")]
 async fn an_administrator_accepts_one_data_loss_and_no_later_one() {
     let mut group = group_after_data_loss(lose_power).await;
-    group.kill(1);
-    let fs = &group.nodes[1].fs;
-    mainstay_storage::DataFolder::open(fs, "/data").unwrap().accept_data_loss(fs).unwrap();
-    group.start_node(1).await;
+    let last = group.status(1).await.consensus.unwrap().last.index;
+    for (accepted, votes) in [(last.next(), false), (last, true)] {
+        group.kill(1);
+        let fs = &group.nodes[1].fs;
+        mainstay_storage::DataFolder::open(fs, "/data").unwrap().accept_data_loss(fs, accepted).unwrap();
+        group.start_node(1).await;
+        let integrity = until("it is back", async || Some(group.status(1).await.consensus?.integrity)).await;
+        assert_eq!(integrity.caught_up, votes, "the log ends at {last}, and {accepted} was accepted");
+    }
     let leader = group.leader().await;
     assert_eq!(bodies(&group.handle(leader)).await, [""; 0], "only the lost replica had the message");
     group.kill(2);
     lose_power(&mut group);
     group.start_node(1).await;
     let integrity = until("it is back", async || Some(group.status(1).await.consensus?.integrity)).await;
-    assert_eq!((integrity.losses, integrity.caught_up), (2, false));
+    assert!(!integrity.caught_up, "the decision counts for one start");
 }
 
 #[tokio::test(flavor = "multi_thread")]
