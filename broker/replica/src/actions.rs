@@ -87,7 +87,7 @@ impl Replica {
             return self.reset_log_and_state(&LogBase::default(), quarantine_after, self.clock.instant());
         }
         self.log.truncate(keep, fate);
-        self.persisted = self.persisted.min(keep);
+        (self.persisted, self.durable) = (self.persisted.min(keep), self.durable.min(keep));
         self.tail = Tail { end: LogPosition(0) };
         if keep > LogIndex::ZERO
             && let Some(batch) = self.read(keep, keep, 1)?.first()

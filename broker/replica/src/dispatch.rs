@@ -115,6 +115,9 @@ impl Replica {
         if self.handle_transfer_event(&event, now) {
             return;
         }
+        if let LogEvent::Durable { last } = event {
+            self.durable = last.index;
+        }
         match (event, self.flush) {
             // With flush Async, a written batch counts as persisted. If an fdatasync has already covered it, the log
             // reports only that it is durable.

@@ -118,6 +118,8 @@ pub struct Replica {
     pub(super) scratch: Vec<Action>,
     /// The last batch that this replica's log writer reported as persisted.
     pub(super) persisted: LogIndex,
+    /// The last batch that survives a power cut. With flush Async, it lags behind `persisted`.
+    pub(super) durable: LogIndex,
     /// New requests are refused; `drained` fires when all pending ones are answered.
     pub(super) draining: bool,
     pub(super) drained: Option<oneshot::Sender<()>>,

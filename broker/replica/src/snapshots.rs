@@ -3,8 +3,10 @@
 //!
 //! The replica freezes the state without copying it, and another thread writes it. Invariant: a snapshot is
 //! used only if the log still has the snapshot's last entry. In mode `async`, applied entries may be truncated later;
-//! snapshots that include them are skipped.
+//! snapshots that include them are skipped. With flush Async, a power cut may take them, so only the newest snapshot
+//! may be ahead of the durable log.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -158,6 +160,16 @@ impl Snapshots {
         }
     }
 
+    /// Stops using a damaged snapshot, and requests a new one.
+    pub(super) fn replace_damaged(&mut self, path: &Path) {
+        self.usable.retain(|snapshot| snapshot.path != path);
+        self.requested = true;
+        // A snapshot that is being written is not among the usable ones yet, and its file must stay.
+        if !self.writing && !self.usable.is_empty() {
+            self.remove_unusable();
+        }
+    }
+
     /// Whether the log was once longer than now, as some snapshots showed at the start.
     pub(super) const fn log_was_truncated(&self) -> bool {
         self.log_was_truncated
@@ -241,6 +253,10 @@ impl Replica {
         }
         let unsaved = self.snapshots.bytes_since_newest(self.applied_end);
         let newest = self.snapshots.newest_index().unwrap_or(LogIndex::ZERO);
+        if self.durable < newest.min(self.persisted) {
+            // The next snapshot would replace the only one that matches the log after a power cut.
+            return;
+        }
         let due = (self.snapshots.requested && self.applied > newest)
             || unsaved >= self.snapshots.every
             || (self.worth_a_snapshot(unsaved) && self.snapshot_would_free_segment());
@@ -257,6 +273,9 @@ impl Replica {
             }
         };
         (self.snapshots.writing, self.snapshots.requested) = (true, false);
+        if self.durable < self.persisted {
+            self.log.request_flush();
+        }
         let (frozen, store) = (self.state.freeze(), self.snapshots.store.clone());
         let (inputs, rollbacks) = (self.inputs.clone(), self.snapshots.rollbacks);
         // The log can only be truncated after the next snapshot, so older snapshots are deleted to make space for it.

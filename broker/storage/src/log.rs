@@ -183,6 +183,11 @@ impl Log {
         self.inner.disk_space.room.load(Ordering::Relaxed)
     }
 
+    /// Asks the writer to make the queued batches durable without waiting for the flush interval. Returns at once.
+    pub fn request_flush(&self) {
+        self.inner.view.enqueue(Command::Flush);
+    }
+
     /// Records durably that the log holds everything it ever acknowledged: see [`Recovered::incomplete`]. Waits for the
     /// writer, and so for the disk. If the disk is full, it returns at once and records nothing.
     pub fn set_complete(&self) {

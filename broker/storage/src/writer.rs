@@ -72,6 +72,7 @@ pub(crate) struct Writer {
     /// A reset is queued, so batches that were appended before it are not written any more.
     reset_pending: bool,
     flush_due: Option<Instant>,
+    flush_requested: bool,
     /// The last entry that was reported durable.
     durable: EntryId,
     ended: bool,
@@ -96,6 +97,7 @@ impl Writer {
             generation: Generation::default(),
             reset_pending: false,
             flush_due: None,
+            flush_requested: false,
             durable: EntryId::ZERO,
             ended: false,
         }
@@ -162,7 +164,8 @@ impl Writer {
     /// Executes commands until all are done or the disk is full.
     pub(crate) fn execute(&mut self, core: &mut LogCore) -> Result<WriterProgress, Arc<LogError>> {
         while let Some(command) = self.commands.pop() {
-            let after_pending = !matches!(command, Command::Append(_) | Command::SetComplete(_));
+            let after_pending =
+                !matches!(command, Command::Append(_) | Command::Flush | Command::SetComplete(_));
             if after_pending && let WriterProgress::Full(error) = self.write_pending(core)? {
                 self.commands.push(command);
                 return Ok(WriterProgress::Full(error));
@@ -192,6 +195,7 @@ impl Writer {
                 self.generation = self.generation.next();
             }
             Command::TruncatePrefix(through) => self.truncate_prefix(core, through)?,
+            Command::Flush => self.flush_requested = true,
             Command::SetComplete(done) => {
                 core.set_complete()?;
                 let _ = done.send(());
@@ -230,7 +234,7 @@ impl Writer {
     /// Whether written batches must be synced now. With [`Flush::Async`] they are reported as written instead, unless a
     /// truncation has synced them already.
     pub(crate) fn must_sync(&self, core: &LogCore) -> bool {
-        if self.flush == Flush::Sync || !core.is_dirty() {
+        if self.flush == Flush::Sync || self.flush_requested || !core.is_dirty() {
             return true;
         }
         self.update_metrics(core, None);
@@ -327,7 +331,7 @@ impl Writer {
     }
 
     pub(crate) fn sync(&mut self, core: &mut LogCore) -> Result<(), Arc<LogError>> {
-        self.flush_due = None;
+        (self.flush_due, self.flush_requested) = (None, false);
         let started = Instant::now();
         core.sync()?;
         self.update_metrics(core, Some(started.elapsed()));

@@ -27,18 +27,6 @@ pub enum TransferReadError {
     SnapshotTooShort(u64),
 }
 
-impl TransferReadError {
-    /// Whether the next attempt would fail as well. Files that retention has deleted meanwhile do not count.
-    pub(super) const fn is_damage(&self) -> bool {
-        match self {
-            Self::Log(ReadError::NotFound { .. })
-            | Self::Snapshot(SnapshotError::Io(_))
-            | Self::LogTooShort(_) => false,
-            Self::Log(_) | Self::Snapshot(_) | Self::SnapshotTooShort(_) => true,
-        }
-    }
-}
-
 /// The contents of one transfer, in order. Every method blocks on the disk.
 #[derive(Debug)]
 pub struct TransferReader {

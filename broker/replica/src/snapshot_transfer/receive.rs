@@ -184,7 +184,7 @@ impl Replica {
         self.retention.released_through = LogIndex::ZERO;
         // The published metadata stays: it is outdated, not wrong.
         self.take_state(LoadedState::empty(self.identity.group, self.identity.groups));
-        (self.committed, self.persisted) = (LogIndex::ZERO, LogIndex::ZERO);
+        (self.committed, self.persisted, self.durable) = (LogIndex::ZERO, LogIndex::ZERO, LogIndex::ZERO);
         self.tail = Tail { end: LogPosition(0) };
         self.caught_up = false;
         self.refresh_view();
@@ -284,7 +284,7 @@ impl Replica {
         self.take_state(loaded);
         // The snapshot may need deleted segments until the leader's later batches are applied.
         self.retention.verified_in = Some(transfer.offer.epoch);
-        self.persisted = base.index;
+        (self.persisted, self.durable) = (base.index, base.index);
         self.tail = Tail { end: transfer.end };
         self.log_clock.observe_timestamp(transfer.offer.snapshot_base.timestamp, self.clock.now().0);
         self.clear_marker();

@@ -1,11 +1,12 @@
 //! The leader's side: sends log and snapshot to followers, at most one transfer per follower at a time.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::time::Instant;
 
 use mainstay_consensus::Event;
 use mainstay_record::{Epoch, NodeId};
-use mainstay_storage::Snapshot;
+use mainstay_storage::{ReadError, Snapshot, SnapshotError};
 use tracing::{info, warn};
 
 use super::{SnapshotOffer, TransferReadError};
@@ -92,12 +93,29 @@ impl Replica {
             Ok(()) => info!(group = %self.identity.group, %to, "follower has installed the snapshot"),
             Err(error) => {
                 warn!(group = %self.identity.group, %to, %error, "snapshot transfer to a follower failed");
-                if matches!(&error, TransferFailure::Read(error) if error.is_damage()) {
-                    // Another leader may have intact files. If there is none, a new snapshot replaces a damaged one.
-                    self.snapshots.request();
-                    self.step_down_if_unreadable(now);
+                if let TransferFailure::Read(error) = error {
+                    self.handle_unreadable_transfer(&error, now);
                 }
             }
+        }
+    }
+
+    /// Keeps the next attempt from failing in the same way. Another leader may have intact files.
+    fn handle_unreadable_transfer(&mut self, error: &TransferReadError, now: Instant) {
+        match error {
+            // Retention has deleted these files meanwhile.
+            TransferReadError::Log(ReadError::NotFound { .. }) | TransferReadError::LogTooShort(_) => {}
+            TransferReadError::Snapshot(SnapshotError::Io(io)) if io.source.kind() == ErrorKind::NotFound => {
+            }
+            TransferReadError::Snapshot(SnapshotError::Damaged { path, .. }) => {
+                let snapshots = &mut self.snapshots;
+                self.jobs.blocking(|| snapshots.replace_damaged(path));
+            }
+            TransferReadError::Snapshot(_) | TransferReadError::SnapshotTooShort(_) => {
+                self.snapshots.request();
+                self.step_down_if_unreadable(now);
+            }
+            TransferReadError::Log(_) => self.step_down_if_unreadable(now),
         }
     }
 }

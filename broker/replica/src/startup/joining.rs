@@ -228,6 +228,7 @@ impl JoiningReplica {
             actions: std::collections::VecDeque::new(),
             scratch: Vec::new(),
             persisted: disk.recovered.last.index,
+            durable: disk.recovered.last.index,
             draining: false,
             drained: None,
             stepping_down: None,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use mainstay_broker::host::{GroupHandle, Role};
 use mainstay_messaging::{Ack, Command, GroupName, Outcome, PublishTarget, QueueId, QueueOffset, TopicName};
 use mainstay_record::{GroupId, LogIndex};
-use mainstay_storage::{FileSystem, Snapshot, SnapshotStore};
+use mainstay_storage::{FileSystem, Snapshot, SnapshotStore, Unsynced};
 
 use crate::support::{
     Group, Plan, TIMEOUT, bodies, large, prepare_topic, publish, random, receive, send, soon, until,
@@ -222,6 +222,26 @@ async fn power_cuts_neither_lose_nor_move_retained_messages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cuts_lose_nothing_when_snapshots_serve_retention_only() {
     power_cuts("snapshot_every = \"1GiB\"\nretention = {time = \"200ms\"}").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_flush_async_a_snapshot_matches_the_log_after_a_power_cut() {
+    let flush = "type = \"async\"\ninterval = \"1h\"";
+    // A full segment is synced, so all messages must fit into one.
+    let storage = "segment_bytes = \"16MiB\"\nsnapshot_every = \"1MiB\"";
+    let mut group = Group::start(Plan { flush, storage, ..Plan::single() }).await;
+    group.leader().await;
+    prepare_topic(&group.handle(0)).await;
+    let mut snapshots = vec![LogIndex(0)];
+    for round in 0..3 {
+        fill(&group.handle(0), 30 * round, 30).await;
+        snapshots.push(snapshot_after(&group, 0, snapshots[round]).await);
+    }
+    let fs = group.nodes[0].fs.crash_with(Unsynced::Lost);
+    (group.nodes[0].broker, group.nodes[0].fs) = (None, fs);
+    group.start_node(0).await;
+    group.leader().await;
+    assert!(group.status(0).await.snapshot >= Some(snapshots[2]), "of {snapshots:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,8 @@ pub(crate) enum Command {
     TruncatePrefix(LogIndex),
     /// Lets the log start after the base. Before that, copies the batches after the index into quarantine files.
     Reset(Box<LogBase>, Option<LogIndex>),
+    /// Makes the written batches durable, whatever the flush type.
+    Flush,
     SetComplete(Sender<()>),
     Repair(Batch, Sender<Result<(), RepairError>>),
 }

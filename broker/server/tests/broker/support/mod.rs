@@ -155,9 +155,11 @@ impl Group {
                 format!("{{name = \"{}\", address = \"{address}\"}}", self.nodes[other].name)
             })
             .collect();
+        let segments =
+            if self.plan.storage.contains("segment_bytes") { "" } else { "segment_bytes = \"1MiB\"" };
         let text = format!(
             "cluster = \"test\"\ngroup = 0\nmember = \"{}\"\ndata = \"/data\"\n\
-             [replication]\n{}\n[flush]\n{}\n[storage]\nsegment_bytes = \"1MiB\"\n{}\n\
+             [replication]\n{}\n[flush]\n{}\n[storage]\n{segments}\n{}\n\
              [listen]\nclient = \"127.0.0.1:0\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
              classic = \"127.0.0.1:0\"\n[internal]\n{}\n\
              [[groups]]\nid = 0\naddress = \"127.0.0.1:1\"\nmembers = [{}]\n",
