@@ -89,7 +89,7 @@ fn provide_images(world: &mut World, scenarios: &[Scenario]) -> Result<()> {
         return Ok(());
     }
     let missing = "this clone does not have the previous version; get it with `git fetch --unshallow`";
-    previous_version::programs()?.context(missing)?.load(world.cluster())
+    previous_version::programs(previous_version::LOWER_FEATURE_LEVEL)?.context(missing)?.load(world.cluster())
 }
 
 /// Prepares a cluster with our images, the installed chart and a client. The programs are built while the cluster

@@ -41,22 +41,26 @@ pub(super) fn faults(tally: &mut Tally, full_length: bool) -> Result<()> {
         }
         Ok(command)
     };
-    // The scenarios mostly wait, so the previous version is compiled meanwhile.
+    let versions = [
+        ("upgrades from the last landed version", "upgrades", previous_version::LAST_LANDED),
+        ("upgrades from a lower feature level", "level-upgrades", previous_version::LOWER_FEATURE_LEVEL),
+    ];
+    // The scenarios mostly wait, so the previous versions are compiled meanwhile.
     let previous = thread::scope(|scope| {
-        let previous = scope.spawn(previous_version::programs);
+        let previous = scope.spawn(|| versions.map(|(.., commit)| previous_version::programs(commit)));
         tally.scenarios("faults on real brokers", Execution::Sequential, &mut command("faults")?)?;
-        previous.join().map_err(|_| anyhow!("building the previous version panicked"))?
+        previous.join().map_err(|_| anyhow!("building the previous versions panicked"))
     })?;
-    let name = "upgrades from the previous version";
-    let Some(previous) = previous else {
-        tally.skip(name, "this clone does not have its commit; get it with `git fetch --unshallow`");
-        return Ok(());
-    };
-    tally.scenarios(
-        name,
-        Execution::Sequential,
-        command("upgrades")?.arg("--upgrade-from").arg(previous.path("mainstay-broker")?),
-    )
+    for ((name, folder, _), previous) in versions.into_iter().zip(previous) {
+        let Some(previous) = previous? else {
+            tally.skip(name, "this clone does not have its commit; get it with `git fetch --unshallow`");
+            continue;
+        };
+        let mut command = command(folder)?;
+        command.arg("--upgrade-from").arg(previous.path("mainstay-broker")?);
+        tally.scenarios(name, Execution::Sequential, &mut command)?;
+    }
+    Ok(())
 }
 
 /// A command for a program that starts brokers. Its files go to a folder of this name.
