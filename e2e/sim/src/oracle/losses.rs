@@ -20,29 +20,51 @@ impl Oracle {
         self.replicas.entry(node).or_default().may_lack_entries = true;
     }
 
-    /// A power cut may take the entries that are not durable on this replica from the whole group.
-    pub(crate) fn lost_flush_window(&mut self, node: NodeId) {
-        self.may_lose_committed = true;
-        let replica = self.replicas.entry(node).or_default();
-        replica.may_lack_entries = true;
-        let unsynced = (replica.durable.0 + 1..=replica.entries.last.index.0).map(LogIndex);
-        self.forfeited.extend(unsynced.filter_map(|index| replica.entries.entry(index)));
+    /// These replicas lose their power. The group may lose the entries that none of them has made durable.
+    pub(crate) fn lost_flush_window(&mut self, nodes: &[NodeId]) {
+        self.statistics.lost_flush_windows += 1;
+        nodes.iter().for_each(|node| self.lost_entries(*node));
+        let replicas = || nodes.iter().filter_map(|node| self.replicas.get(node));
+        let unsynced = replicas().flat_map(|replica| {
+            let indexes = (replica.durable.0 + 1..=replica.entries.last.index.0).map(LogIndex);
+            indexes.filter_map(|index| replica.entries.entry(index))
+        });
+        self.forfeited.extend(unsynced.filter(|id| !replicas().any(|replica| replica.keeps(*id, true))));
     }
 
     /// An administrator gives up the committed entries that are not in the log through `best`.
     pub(crate) fn data_loss_accepted(&mut self, best: EntryId) {
-        self.may_lose_committed = true;
         self.statistics.accepted_data_losses += 1;
-        let kept = self.history(best).unwrap_or_default().iter().map(Batch::id).collect();
-        self.forfeited.extend(self.overridden(&kept));
+        match self.history(best) {
+            Ok(kept) => self.forfeited.extend(self.overridden(&kept.iter().map(Batch::id).collect())),
+            Err(what) => self.violated("replicas-identical", what),
+        }
     }
 
-    pub(crate) fn may_lack_entries(&self, node: NodeId) -> bool {
-        self.replicas.get(&node).is_some_and(|replica| replica.may_lack_entries)
+    /// An administrator lets this replica vote with the log that it has.
+    pub(crate) fn log_accepted(&mut self, node: NodeId) {
+        let replica = self.replicas.entry(node).or_default();
+        replica.acknowledged = replica.acknowledged.min(replica.entries.last);
+    }
+
+    /// Whether the log of this replica was deleted or reset, and has not caught up since.
+    pub(crate) fn has_lost_log(&self, node: NodeId) -> bool {
+        self.replicas.get(&node).is_some_and(|replica| replica.has_lost_log)
+    }
+
+    /// Whether faults beyond the guarantees may have taken a committed entry.
+    pub(crate) fn has_forfeited_commits(&self) -> bool {
+        self.may_lose_committed || self.forfeited.iter().any(|id| self.is_committed(*id))
+    }
+
+    /// Whether the faults excuse the loss of this committed entry.
+    pub(super) fn may_be_lost(&self, id: EntryId) -> bool {
+        self.forced || self.may_lose_committed || self.forfeited.contains(&id)
     }
 
     /// The replica has all entries again.
     pub(crate) fn caught_up(&mut self, node: NodeId) {
-        self.replicas.entry(node).or_default().may_lack_entries = false;
+        let replica = self.replicas.entry(node).or_default();
+        (replica.may_lack_entries, replica.has_lost_log) = (false, false);
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct Oracle {
     pub(crate) async_mode: bool,
     /// A promotion was forced, or a group has returned to mode Async in mid-change, so tails may be truncated.
     pub(crate) forced: bool,
-    /// A fault has happened that may lose committed entries. Then only the histories of the clients are checked.
+    /// The fault of a trial may lose committed entries. The trial then checks which messages were lost.
     pub(crate) may_lose_committed: bool,
     highest_served: Epoch,
     /// The operator's lease of each machine.
@@ -136,8 +136,7 @@ impl Oracle {
 
     /// A replica continues from a snapshot through this entry.
     pub(crate) fn snapshot_loaded(&mut self, node: usize, applied: EntryId) {
-        let known = self.committed.get(&applied.index).is_some_and(|ids| ids.contains_key(&applied));
-        if !known && !self.may_lose_committed {
+        if !self.is_committed(applied) && !self.may_lose_committed {
             let what = format!("node {node} loads the state at {applied}, which was never committed");
             self.violated("snapshot-is-committed", what);
         }
@@ -164,11 +163,10 @@ impl Oracle {
             );
         }
         self.statistics.elections += 1;
-        if self.commits_may_be_lost() {
-            return;
-        }
         let before = self.committed.values().flatten().filter(|(_, by)| **by < epoch);
-        if let Some((missing, _)) = before.map(|(id, by)| (*id, *by)).find(|(id, _)| id.index > last) {
+        if let Some((missing, _)) =
+            before.map(|(id, by)| (*id, *by)).find(|(id, _)| id.index > last && !self.may_be_lost(*id))
+        {
             self.violated(
                 "leader-completeness",
                 format!("leader {epoch} lacks the committed entry {missing}"),
@@ -178,8 +176,7 @@ impl Oracle {
 
     /// A replica has applied everything through this entry.
     pub(crate) fn applied(&mut self, node: usize, id: EntryId) {
-        let known = self.committed.get(&id.index).is_some_and(|ids| ids.contains_key(&id));
-        if !known && !self.may_lose_committed {
+        if !self.is_committed(id) && !self.may_lose_committed {
             self.violated(
                 "applies-committed-only",
                 format!("node {node} applies {id}, which is not committed"),
@@ -232,10 +229,10 @@ impl Oracle {
             *by = (*by).min(epoch);
             return;
         }
-        let other = known.keys().next().copied();
+        let others: Vec<EntryId> = known.keys().copied().collect();
         known.insert(id, epoch);
         self.statistics.committed += 1;
-        if let Some(other) = other.filter(|_| !self.commits_may_be_lost()) {
+        if let Some(other) = others.into_iter().find(|other| !self.may_be_lost(*other)) {
             self.violated(
                 "committed-for-ever",
                 format!("node {node} treats {id} as committed, but {other} was"),
@@ -245,9 +242,7 @@ impl Oracle {
 
     /// A replica has truncated these entries from the end of its log.
     pub(crate) fn truncated(&mut self, node: usize, gone: &[EntryId]) {
-        let committed =
-            |id: &&EntryId| self.committed.get(&id.index).is_some_and(|ids| ids.contains_key(*id));
-        if let Some(id) = gone.iter().find(committed).filter(|_| !self.commits_may_be_lost()) {
+        if let Some(id) = gone.iter().find(|id| self.is_committed(**id) && !self.may_be_lost(**id)) {
             self.violated("committed-kept", format!("node {node} truncates the committed entry {id}"));
         }
         self.statistics.quarantined += if self.async_mode { gone.len() as u64 } else { 0 };
@@ -283,13 +278,12 @@ impl Oracle {
 
     /// A node that votes must have every committed entry that it has ever acknowledged.
     fn votes(&mut self, node: NodeId) {
-        if self.commits_may_be_lost() {
+        if self.forced || self.may_lose_committed {
             return;
         }
         let Some(replica) = self.replicas.get(&node) else { return };
         let mut id = replica.acknowledged;
-        let committed = |id: &EntryId| self.committed.get(&id.index).is_some_and(|ids| ids.contains_key(id));
-        while !committed(&id) {
+        while !self.is_committed(id) || self.may_be_lost(id) {
             let Some(written) = self.written.get(&id) else { return };
             id = written.prev;
         }
@@ -355,8 +349,8 @@ impl Oracle {
         }
     }
 
-    fn commits_may_be_lost(&self) -> bool {
-        self.forced || self.may_lose_committed
+    fn is_committed(&self, id: EntryId) -> bool {
+        self.committed.get(&id.index).is_some_and(|ids| ids.contains_key(&id))
     }
 
     /// Whether the replica `other` has the whole log of `node`, where a commit may rely on it.

@@ -20,6 +20,8 @@ pub(super) struct Replica {
     /// It has lost acknowledged entries and has not caught up since. Leaders may have counted these entries for a
     /// commit.
     pub(super) may_lack_entries: bool,
+    /// The oracle has seen its log deleted or reset. Unlike `may_lack_entries`, this does not rely on the replica.
+    pub(super) has_lost_log: bool,
 }
 
 impl Replica {
@@ -37,13 +39,14 @@ impl Replica {
 
     pub(super) fn log_lost(&mut self) {
         self.started(&Extent::default());
-        self.may_lack_entries = true;
+        (self.may_lack_entries, self.has_lost_log) = (true, true);
     }
 
     pub(super) fn log_was_reset(&mut self, entries: &Extent, statistics: &mut Statistics) {
         statistics.interrupted_transfers += u64::from(self.receiving_snapshot);
         statistics.log_resets += u64::from(!self.receiving_snapshot && entries.base == EntryId::ZERO);
         self.may_lack_entries |= self.entries.last != EntryId::ZERO;
+        self.has_lost_log |= self.entries.last != EntryId::ZERO;
         self.receiving_snapshot = entries.base != EntryId::ZERO;
         self.durable = entries.base.index;
         self.entries = entries.clone();

@@ -1,8 +1,10 @@
 //! What the operations pages ask an administrator to do after the faults, because brokers and operator must not decide
 //! it: making room for divergent tails, and accepting a loss of data.
 
+use std::path::Path;
+
 use mainstay_record::EntryId;
-use mainstay_storage::{DataFolder, Flush};
+use mainstay_storage::{DataFolder, FileSystem, Flush, MemFileSystem};
 
 use super::{SimEvent, World};
 use crate::machine::Machine;
@@ -11,7 +13,7 @@ use crate::time::MILLI;
 
 impl World {
     /// A broker never deletes a divergent tail to make room. After the faults, an administrator grows each volume by the
-    /// size of its quarantine files, and makes room for a tail that waits for space.
+    /// size of its quarantine files and corrupt suffixes, and makes room for a tail that waits for space.
     pub(super) fn grow_volumes_for_quarantine(&self) {
         let Some(capacity) = self.plan.disk_capacity.filter(|_| self.now >= self.plan.chaos) else { return };
         let Some((_, leader)) = self.leader() else { return };
@@ -24,7 +26,9 @@ impl World {
         };
         for (node, broker) in self.brokers() {
             let waits = broker.blocked_at().is_some_and(diverges);
-            self.machines[node].disk.set_capacity((!waits).then(|| capacity + broker.quarantined_bytes()));
+            let disk = &self.machines[node].disk;
+            let kept = broker.quarantined_bytes() + corrupt_suffixes(disk) * capacity;
+            disk.set_capacity((!waits).then_some(capacity + kept));
         }
     }
 
@@ -54,15 +58,16 @@ impl World {
         let Some((best, ..)) = remaining.first() else { return };
         self.oracle.data_loss_accepted(*best);
         let recovering = remaining.iter().filter(|(_, counts, _)| !counts).take(self.missing_votes());
-        for &(.., node) in recovering {
+        for &(last, _, node) in recovering {
             if !self.may_have_lost_entries(node) {
                 let what = format!("node {node} is recovering without a fault that explains it");
                 return self.oracle.violated("writable-again", what);
             }
             self.kill(node);
+            self.oracle.log_accepted(self.machines[node].id);
             let disk = &self.machines[node].disk;
             let folder = DataFolder::open(disk, "/data").unwrap_or_else(|error| panic!("{error}"));
-            folder.accept_data_loss(disk).unwrap_or_else(|error| panic!("{error}"));
+            folder.accept_data_loss(disk, last.index).unwrap_or_else(|error| panic!("{error}"));
             self.after(MILLI, SimEvent::Start { node });
         }
     }
@@ -72,9 +77,15 @@ impl World {
         let machine = &self.machines[node];
         // With flush Async, any torn write may hide acknowledged entries.
         let is_explained =
-            self.plan.flush != Flush::Sync || machine.damaged || self.oracle.may_lack_entries(machine.id);
+            self.plan.flush != Flush::Sync || machine.damaged || self.oracle.has_lost_log(machine.id);
         is_explained && self.plan.trial.is_none()
     }
+}
+
+/// The number of folders with a corrupt suffix. Each of them may be as large as the disk was.
+fn corrupt_suffixes(disk: &MemFileSystem) -> u64 {
+    let exists = |number: &u64| disk.exists(Path::new(&format!("/data/damaged-{number}"))).unwrap_or(false);
+    (1..).take_while(exists).count() as u64
 }
 
 const fn is_lost(machine: &Machine) -> bool {

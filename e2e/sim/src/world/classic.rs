@@ -11,7 +11,8 @@ impl World {
     pub(super) async fn drain_classic_clients(&mut self) {
         self.change_classic_clients(|client| client.draining = true);
         let may_have_lost = |world: &Self| {
-            world.oracle.may_lose_committed || (world.plan.tail_may_be_truncated() && world.oracle.forced)
+            world.oracle.has_forfeited_commits()
+                || (world.plan.tail_may_be_truncated() && world.oracle.forced)
         };
         self.until(self.now + TIMEOUT, |world| may_have_lost(world) || world.unconsumed_classic().is_none())
             .await;

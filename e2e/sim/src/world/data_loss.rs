@@ -118,9 +118,10 @@ impl World {
 
     pub(super) fn lose_flush_window(&mut self, victim: usize) {
         let hits_one = self.plan.membership.one_copy_commits() && self.rng.chance(600);
-        self.oracle.statistics.lost_flush_windows += 1;
-        for node in (0..self.machines.len()).filter(|node| !hits_one || *node == victim) {
-            self.oracle.lost_flush_window(self.machines[node].id);
+        let nodes = if hits_one { victim..victim + 1 } else { 0..self.machines.len() };
+        let ids: Vec<_> = self.machines[nodes.clone()].iter().map(|machine| machine.id).collect();
+        self.oracle.lost_flush_window(&ids);
+        for node in nodes {
             self.cut_power(node);
             self.machines[node].may_lack_entries = true;
             self.restart_later(node);

@@ -50,7 +50,7 @@ impl World {
 
     /// Every committed entry must be in the log, or in quarantine after a forced promotion.
     fn committed_entries_exist(&mut self, kept: &BTreeSet<EntryId>) {
-        if self.oracle.may_lose_committed && self.plan.trial.is_some() {
+        if self.oracle.may_lose_committed {
             return;
         }
         if let Some(id) = self.oracle.overridden(kept).first() {
@@ -96,7 +96,7 @@ impl World {
     /// Checks the histories of the clients against the guarantees of the replication mode.
     fn check_histories(&mut self, quarantined: BTreeSet<String>, expired: BTreeSet<String>) {
         let cut = self.plan.tail_may_be_truncated() && self.oracle.forced;
-        let durability = if cut || self.oracle.may_lose_committed {
+        let durability = if cut || self.oracle.has_forfeited_commits() {
             Durability::TailMayBeTruncated { quarantined }
         } else {
             Durability::Full

@@ -318,10 +318,12 @@ impl World {
         self.leader().and_then(|(_, broker)| self.view(broker)).map(|view| view.epoch)
     }
 
-    /// Whether all replicas with an undamaged disk are running and equal.
+    /// Whether all replicas are running and equal. One with a damaged disk may be down, or still recovering.
     fn has_converged(&self) -> bool {
-        let wanted = self.machines.iter().filter(|machine| !machine.damaged).count();
-        let sound = self.brokers().filter(|(node, _)| !self.machines[*node].damaged);
+        let is_sound =
+            |machine: &Machine| !machine.damaged || machine.broker.as_ref().is_some_and(Broker::counts);
+        let wanted = self.machines.iter().filter(|machine| is_sound(machine)).count();
+        let sound = self.brokers().filter(|(node, _)| is_sound(&self.machines[*node]));
         let ends = sound.map(|(_, broker)| (broker.applied(), broker.last(), broker.is_receiving_snapshot()));
         let mut applied: Vec<_> = ends.collect();
         let all = applied.len() == wanted && self.leader().is_some();

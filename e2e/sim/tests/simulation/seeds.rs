@@ -68,6 +68,8 @@ fn check_coverage(statistics: &Statistics, count: u64) {
     );
     assert!(statistics.dead_letters > count && statistics.deduplicated > 0, "{statistics:?}");
     assert!(statistics.fifo_redeliveries > 0 && statistics.metadata_syncs > 0, "{statistics:?}");
+    // One run in 40 depends on expiry, so a short campaign may have none.
+    assert!(statistics.recoveries_by_expiry >= count / 1000, "{statistics:?}");
     assert!(statistics.classic_retries > 0, "{statistics:?}");
     assert!(
         statistics.limited_disks > 0 && statistics.refused_for_space > 0 && statistics.space_recoveries > 0,
