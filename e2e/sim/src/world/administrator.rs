@@ -3,10 +3,12 @@
 
 use std::path::Path;
 
+use mainstay_consensus::ElectionRole;
 use mainstay_record::EntryId;
 use mainstay_storage::{DataFolder, FileSystem, Flush, MemFileSystem};
 
 use super::{SimEvent, World};
+use crate::broker::Broker;
 use crate::machine::Machine;
 use crate::plan::Kind;
 use crate::time::MILLI;
@@ -16,7 +18,10 @@ impl World {
     /// size of its quarantine files and corrupt suffixes, and makes room for a tail that waits for space.
     pub(super) fn grow_volumes_for_quarantine(&self) {
         let Some(capacity) = self.plan.disk_capacity.filter(|_| self.now >= self.plan.chaos) else { return };
-        let Some((_, leader)) = self.leader() else { return };
+        // The leader may not serve yet, because it needs the replica that waits for space.
+        let leads =
+            |broker: &&Broker| self.view(broker).is_some_and(|view| view.role == ElectionRole::Leader);
+        let Some(leader) = self.brokers().map(|(_, broker)| broker).find(leads) else { return };
         let diverges = |last: EntryId| {
             last.index.0 > 0
                 && self

@@ -215,11 +215,11 @@ pub(crate) const CELLS: [Cell; 25] = [
     Cell {
         row: Row::AsyncReplication,
         column: Column::PowerLostAllNodes,
-        loss: Loss::FlushWindowAndTail,
-        outcome: "lost at most: the flush window; if another replica was promoted, an older unreplicated \
-            tail is in a quarantine file",
-        report: "quarantined tails in status, condition and event; messages of the flush window are not \
-            counted, but the broker warns at startup that its log may have lost acknowledged entries",
+        loss: Loss::FlushWindow,
+        outcome: "lost at most: the flush window; the election waits for all replicas, and the longest log wins. \
+            With flush Sync, the same as for a killed process",
+        report: "messages of the flush window are not counted, but the broker warns at startup that its log may \
+            have lost acknowledged entries",
         test: "async_replication_power_lost_all_nodes",
     },
     Cell {
