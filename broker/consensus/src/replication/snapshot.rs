@@ -58,6 +58,11 @@ impl Core {
         self.log.shared_with(epochs, through)
     }
 
+    /// Whether this follower has accepted an append of its current leader, which shows that the leader can stream to it.
+    pub fn matches_leader(&self) -> bool {
+        self.follower.as_ref().is_some_and(|follower| follower.matched() > LogIndex::ZERO)
+    }
+
     pub(crate) fn compacted(&mut self, through: EntryId) -> Result<(), StepError> {
         let refused = |what| Err(StepError::CannotCompact { through, what });
         if self.log.entry(through.index) != Some(through) {

@@ -137,7 +137,10 @@ impl Replica {
             return Err(TransferError::Malformed("the snapshot ends before the log starts"));
         }
         let shared = self.core.shared_with(&epochs(snapshot_base), snapshot_base.last.index);
-        if self.incoming_transfer.is_none() && shared >= log_base.last.index.max(view.base.index) {
+        let overlaps = shared >= log_base.last.index.max(view.base.index);
+        // A leader that has received a snapshot itself streams only the entries after it, although its log is longer.
+        let can_stream = self.core.matches_leader() || shared >= snapshot_base.last.index;
+        if self.incoming_transfer.is_none() && overlaps && can_stream {
             return Err(TransferError::NotNeeded);
         }
         if view.membership.can_lose_commits() {

@@ -1,6 +1,7 @@
 //! Snapshot transfers: a replica that needs batches which the leader's log no longer has receives the leader's log and
 //! state, despite failures on either side.
 
+mod damage;
 mod marker;
 
 use std::path::Path;
@@ -352,31 +353,25 @@ async fn a_new_volume_receives_a_snapshot() {
     until_caught_up(&group, if newest == leader { behind } else { leader }, newest).await;
 }
 
-fn damage_snapshots(fs: &MemFileSystem) {
-    let folder = Path::new("/data/snapshot");
-    for name in fs.list(folder).unwrap() {
-        // A running broker may just have replaced the file.
-        let _ = fs.flip_bit(&folder.join(name), 700, 3);
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_catches_up_although_the_leaders_snapshots_are_damaged() {
-    let (mut group, leader, behind) =
-        group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
-    damage_snapshots(&group.nodes[leader].fs);
+async fn a_leader_that_has_received_a_snapshot_serves_a_follower_from_before_it() {
+    let plan = Plan { storage: SHORT_RETENTION, members: 5, ..Plan::raft() };
+    let (mut group, leader, behind) = group_with_stale_follower(plan).await;
+    let late = (behind + 1) % 5;
+    let last = group.status(leader).await.applied;
+    group.kill(late);
+    fill(&group.handle(leader), 130..160).await;
+    until("a newer snapshot", async || group.status(leader).await.snapshot.filter(|at| *at > last)).await;
     group.start_node(behind).await;
     until_caught_up(&group, behind, leader).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_broker_without_an_intact_snapshot_does_not_start() {
-    let (mut group, leader, behind) =
-        group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
-    let third = 3 - leader - behind;
-    group.kill(third);
-    damage_snapshots(&group.nodes[third].fs);
-    let fs = Arc::new(group.nodes[third].fs.clone());
-    let error = group.start_node_on(third, fs).await.unwrap_err().to_string();
-    assert!(error.contains("no intact snapshot"), "{error}");
+    until("the receiver leads", async || {
+        let leader = group.leader().await;
+        if leader != behind {
+            let _ = group.handle(leader).step_down(Some(group.view(behind).node)).await;
+        }
+        (leader == behind).then_some(())
+    })
+    .await;
+    group.start_node(late).await;
+    until_caught_up(&group, late, behind).await;
 }
