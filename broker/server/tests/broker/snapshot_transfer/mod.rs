@@ -113,8 +113,11 @@ async fn extend_lease(group: &Group, node: usize) {
 
 /// Waits until `node` has caught up with `leader`, and checks that both have the same messages.
 async fn until_caught_up(group: &Group, node: usize, leader: usize) {
-    let expected = bodies(&group.handle(leader)).await;
+    let before = bodies(&group.handle(leader)).await;
     until("it has all messages", async || {
+        // Retention may delete consumed messages meanwhile.
+        let expected = bodies(&group.handle(leader)).await;
+        assert!(before.ends_with(&expected) && expected.last() == before.last());
         let status = group.status(node).await;
         let caught_up = status.consensus.is_some_and(|view| view.integrity.caught_up);
         (caught_up && bodies(&group.handle(node)).await == expected).then_some(())
