@@ -38,6 +38,16 @@ fn a_promotion_waits_until_the_granted_lease_has_expired() {
 }
 
 #[test]
+fn the_lease_of_a_leader_that_removes_itself_still_counts() {
+    let (mut observed, memory) = converged(Mode::Async, 3);
+    let leaving = report_of(&mut observed, 0);
+    (leaving.role, leaving.leader) = (Role::Learner, Some(leaving.node));
+    assert!(!lease::all_expired(&observed, &memory, at(2000)));
+    report_of(&mut observed, 0).leader = None;
+    assert!(lease::all_expired(&observed, &memory, at(2000)));
+}
+
+#[test]
 fn an_async_leader_that_only_the_operator_cannot_reach_stays() {
     let (mut observed, mut memory) = converged(Mode::Async, 3);
     observed.members[0].report = None;

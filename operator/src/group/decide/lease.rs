@@ -11,7 +11,7 @@ use super::{
     action::Action,
     leader::Leader,
     memory::{GrantedLease, Memory},
-    observed::{Mode, Moment, Observed, Role},
+    observed::{Mode, Moment, Observed, Report, Role},
 };
 
 /// How long a granted lease is valid.
@@ -61,21 +61,28 @@ pub fn all_expired(observed: &Observed, memory: &Memory, now: Moment) -> bool {
 }
 
 fn all_expired_except(observed: &Observed, leader: Option<Leader<'_>>, memory: &Memory, now: Moment) -> bool {
-    let no_other_leader = observed.possible_members().all(|member| {
-        member.report.as_ref().is_some_and(|report| {
-            report.role != Role::Leader || leader.is_some_and(|leader| leader.node == report.node)
-        })
-    });
-    if no_other_leader {
+    let is_other_leader =
+        |report: &Report| leads(report) && leader.is_none_or(|leader| leader.node != report.node);
+    // The pod of the lease holder may have no member any more.
+    let holder_answers =
+        |lease: &GrantedLease| observed.reports().any(|(_, report)| report.node == lease.node);
+    let all_answer = observed.possible_members().all(|member| member.report.is_some())
+        && memory.granted_lease.as_ref().is_none_or(holder_answers);
+    if all_answer && !observed.reports().any(|(_, report)| is_other_leader(report)) {
         return true;
     }
     match &memory.granted_lease {
         None => now.since(memory.started) >= LEASE_DURATION + MAX_CLOCK_DRIFT,
         Some(lease) => {
             let resigned = observed.reports().any(|(_, report)| {
-                report.node == lease.node && (report.role != Role::Leader || report.epoch > lease.epoch)
+                report.node == lease.node && (!leads(report) || report.epoch > lease.epoch)
             });
             resigned || now >= lease.until.plus(MAX_CLOCK_DRIFT)
         }
     }
+}
+
+/// A leader that removes itself reports as a learner, but leads until the change is committed.
+fn leads(report: &Report) -> bool {
+    report.role == Role::Leader || (report.role == Role::Learner && report.leader == Some(report.node))
 }
