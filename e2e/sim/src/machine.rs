@@ -32,6 +32,8 @@ pub(crate) struct Machine {
     pub(crate) refuses_until: Time,
     /// The disk was corrupted, so the broker may refuse it for good.
     pub(crate) damaged: bool,
+    /// A write may have been torn, by an error or a power cut.
+    pub(crate) had_torn_write: bool,
     /// The volume was replaced with an empty one, and the new replica is not a voter that has caught up yet.
     pub(crate) is_joining: bool,
     /// The last process had not caught up after a loss, or entries were lost since. The replica may lack entries that
@@ -61,6 +63,7 @@ impl Machine {
             full_until: 0,
             refuses_until: 0,
             damaged: false,
+            had_torn_write: false,
             is_joining: false,
             may_lack_entries: false,
             disk_refused: None,
@@ -79,12 +82,14 @@ impl Machine {
 
     /// Kills the process. Its writes survive in the page cache.
     pub(crate) fn kill(&mut self) {
+        self.had_torn_write |= self.power_cut_pending;
         self.disk = if self.power_cut_pending { self.disk.crash() } else { self.disk.kill() };
         self.process_ended();
     }
 
     /// Cuts the power. All writes that are not synced are lost.
     pub(crate) fn cut_power(&mut self) {
+        self.had_torn_write = true;
         self.disk = self.disk.crash();
         self.process_ended();
     }

@@ -143,7 +143,7 @@ impl Broker {
 
     fn note_answer(&self, context: &mut Context<'_>) {
         if let Some(view) = self.view(context.now) {
-            context.oracle.answered(context.node, view.epoch);
+            context.oracle.answered(context.node, view.epoch, &view.membership);
         }
     }
 

@@ -32,6 +32,16 @@ impl Oracle {
         self.forfeited.extend(unsynced.filter(|id| !replicas().any(|replica| replica.keeps(*id, true))));
     }
 
+    /// A replica refuses its damaged disk for good. In mode Async, the group may lose the entries that only it has.
+    pub(crate) fn disk_refused(&mut self, node: NodeId) {
+        self.statistics.lost_disks += 1;
+        let Some(lost) = self.replicas.get(&node).filter(|_| self.async_mode) else { return };
+        let others = || self.replicas.iter().filter(|(other, _)| **other != node).map(|(_, other)| other);
+        let indexes = (lost.entries.base.index.0 + 1..=lost.entries.last.index.0).map(LogIndex);
+        let entries = indexes.filter_map(|index| lost.entries.entry(index));
+        self.forfeited.extend(entries.filter(|id| !others().any(|other| other.keeps(*id, true))));
+    }
+
     /// An administrator gives up the committed entries that are not in the log through `best`.
     pub(crate) fn data_loss_accepted(&mut self, best: EntryId) {
         self.statistics.accepted_data_losses += 1;

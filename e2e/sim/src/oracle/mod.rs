@@ -331,8 +331,8 @@ impl Oracle {
     }
 
     /// A leader answers a client. In async mode, no newer leader may have served yet.
-    pub(crate) fn answered(&mut self, node: usize, epoch: Epoch) {
-        if self.async_mode && epoch < self.highest_served {
+    pub(crate) fn answered(&mut self, node: usize, epoch: Epoch, membership: &Membership) {
+        if membership.can_lose_commits() && epoch < self.highest_served {
             let what = format!("node {node} answers in {epoch} after {} has served", self.highest_served);
             self.violated("no-stale-answer", what);
         }

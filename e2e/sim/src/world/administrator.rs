@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mainstay_consensus::ElectionRole;
 use mainstay_record::EntryId;
-use mainstay_storage::{DataFolder, FileSystem, Flush, MemFileSystem};
+use mainstay_storage::{DataFolder, FileSystem, MemFileSystem};
 
 use super::{SimEvent, World};
 use crate::broker::Broker;
@@ -80,9 +80,8 @@ impl World {
     /// Whether the faults of this run explain why a replica is recovering. The single fault of a trial never does.
     fn may_have_lost_entries(&self, node: usize) -> bool {
         let machine = &self.machines[node];
-        // With flush Async, any torn write may hide acknowledged entries.
-        let is_explained =
-            self.plan.flush != Flush::Sync || machine.damaged || self.oracle.has_lost_log(machine.id);
+        // A replica cannot always tell a torn write from damage to entries that it has acknowledged.
+        let is_explained = machine.had_torn_write || machine.damaged || self.oracle.has_lost_log(machine.id);
         is_explained && self.plan.trial.is_none()
     }
 }

@@ -69,7 +69,7 @@ impl World {
             }
             StartFailure::Refused(why) | StartFailure::Folder(why) if machine.damaged => {
                 machine.disk_refused = Some(why);
-                self.oracle.statistics.lost_disks += 1;
+                self.oracle.disk_refused(machine.id);
             }
             StartFailure::Refused(why) | StartFailure::Folder(why) => {
                 let what = format!("node {node} refuses an undamaged disk: {why}");

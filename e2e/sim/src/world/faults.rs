@@ -117,6 +117,7 @@ impl World {
             Fault::FailedRead => self.fail(victim, Operation::Read),
             Fault::NoSpace => {
                 let time = self.rng.between(1, 8) * SECOND;
+                self.machines[victim].had_torn_write = true;
                 self.machines[victim].full_until = self.now + time;
                 self.machines[victim].disk.set_full(true);
                 self.after(time, SimEvent::FaultEnds { what: FaultEnd::Space { node: victim } });
@@ -186,6 +187,7 @@ impl World {
 
     pub(super) fn fail(&mut self, node: usize, operation: Operation) {
         let after = self.rng.pick(&[0, 0, 1, 3, 20]);
+        self.machines[node].had_torn_write |= operation != Operation::Read;
         self.machines[node].disk.fail(operation, "", after, ErrorKind::Other);
     }
 
