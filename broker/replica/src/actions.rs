@@ -1,5 +1,6 @@
 //! Executes the actions of the consensus core, in order.
 
+use std::path::Path;
 use std::time::Instant;
 
 use mainstay_consensus::{Action, Append, AppendHeader, Event, Membership, Message, TailFate};
@@ -143,12 +144,16 @@ impl Replica {
     /// away instead of failing here again.
     pub(super) fn read(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Result<Vec<Batch>, String> {
         let read = self.try_read(from, through, bytes);
-        if let Err(ReadError::Damaged { segment, .. }) = &read
-            && let Err(error) = self.jobs.blocking(|| self.log.verify_at_next_start(segment))
-        {
-            tracing::warn!(group = %self.identity.group, %error, "cannot mark a damaged segment for repair");
+        if let Err(ReadError::Damaged { segment, .. }) = &read {
+            self.mark_for_repair(segment);
         }
         read.map_err(|error| unreadable(&error))
+    }
+
+    pub(super) fn mark_for_repair(&self, segment: &Path) {
+        if let Err(error) = self.jobs.blocking(|| self.log.verify_at_next_start(segment)) {
+            tracing::warn!(group = %self.identity.group, %error, "cannot mark a damaged segment for repair");
+        }
     }
 
     /// Reads batches from memory if possible, else from the disk.

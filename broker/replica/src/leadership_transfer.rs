@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::Event;
+use mainstay_consensus::{Event, MemberKind, MemberView, Mode};
 use mainstay_record::LogIndex;
 use mainstay_storage::Space;
 use tokio::sync::oneshot;
@@ -110,5 +110,21 @@ impl Replica {
             warn!(group = %self.identity.group, "log cannot be read: transferring leadership");
             self.process_event(Event::StepDown { to: None }, now);
         }
+    }
+
+    /// Whether only a failover can replace this leader, and another voter is fit to lead. In mode Async, a leadership
+    /// transfer needs the vote of every member, including one that waits for this leader's snapshot.
+    pub(super) fn must_restart_to_step_down(&self) -> bool {
+        let view = self.core.view(self.clock.now());
+        let is_fit = |member: &MemberView| {
+            let has_log = member.caught_up && Some(member.matched) >= self.snapshots.newest_index();
+            member.id != self.identity.node
+                && member.kind == MemberKind::Voter
+                && has_log
+                && self.peers.is_connected(member.id)
+        };
+        view.membership.mode() == Mode::Async
+            && view.transfer_target.is_none()
+            && view.members.iter().any(is_fit)
     }
 }

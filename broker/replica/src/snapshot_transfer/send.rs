@@ -115,6 +115,13 @@ impl Replica {
                 self.snapshots.request();
                 self.step_down_if_unreadable(now);
             }
+            TransferReadError::Log(error @ ReadError::Damaged { segment, .. }) => {
+                self.step_down_if_unreadable(now);
+                if self.must_restart_to_step_down() {
+                    self.mark_for_repair(segment);
+                    self.fence(&format!("the log cannot be read: {error}"));
+                }
+            }
             TransferReadError::Log(_) => self.step_down_if_unreadable(now),
         }
     }
