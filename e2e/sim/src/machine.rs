@@ -32,6 +32,8 @@ pub(crate) struct Machine {
     pub(crate) refuses_until: Time,
     /// The disk was corrupted, so the broker may refuse it for good.
     pub(crate) damaged: bool,
+    /// The bytes to which an administrator has grown the volume, or 0.
+    pub(crate) grown_to: u64,
     /// A write may have been torn, by an error or a power cut.
     pub(crate) had_torn_write: bool,
     /// The volume was replaced with an empty one, and the new replica is not a voter that has caught up yet.
@@ -63,6 +65,7 @@ impl Machine {
             full_until: 0,
             refuses_until: 0,
             damaged: false,
+            grown_to: 0,
             had_torn_write: false,
             is_joining: false,
             may_lack_entries: false,

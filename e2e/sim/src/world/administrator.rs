@@ -16,7 +16,7 @@ use crate::time::MILLI;
 impl World {
     /// A broker never deletes a divergent tail to make room. After the faults, an administrator grows each volume by the
     /// size of its quarantine files and corrupt suffixes, and makes room for a tail that waits for space.
-    pub(super) fn grow_volumes_for_quarantine(&self) {
+    pub(super) fn grow_volumes_for_quarantine(&mut self) {
         let Some(capacity) = self.plan.disk_capacity.filter(|_| self.now >= self.plan.chaos) else { return };
         // The leader may not serve yet, because it needs the replica that waits for space.
         let leads =
@@ -29,11 +29,16 @@ impl World {
                     .history(leader.last())
                     .is_ok_and(|log| log.iter().all(|batch| batch.id() != last))
         };
-        for (node, broker) in self.brokers() {
-            let waits = broker.blocked_at().is_some_and(diverges);
+        let needed = |(node, broker): (usize, &Broker)| {
             let disk = &self.machines[node].disk;
             let kept = broker.quarantined_bytes() + corrupt_suffixes(disk) * capacity;
-            disk.set_capacity((!waits).then_some(capacity + kept));
+            let waits = broker.blocked_at().is_some_and(diverges);
+            (node, capacity + if waits { disk.used() } else { kept })
+        };
+        for (node, needed) in self.brokers().map(needed).collect::<Vec<_>>() {
+            let machine = &mut self.machines[node];
+            machine.grown_to = machine.grown_to.max(needed);
+            machine.disk.set_capacity(Some(machine.grown_to));
         }
     }
 
