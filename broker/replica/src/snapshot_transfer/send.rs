@@ -115,11 +115,11 @@ impl Replica {
                 self.snapshots.request();
                 self.step_down_if_unreadable(now);
             }
-            TransferReadError::Log(error @ ReadError::Damaged { segment, .. }) => {
+            TransferReadError::Log(ReadError::Damaged { segment, .. }) => {
                 self.step_down_if_unreadable(now);
                 if self.must_restart_to_step_down() {
                     self.mark_for_repair(segment);
-                    self.fence(&format!("the log cannot be read: {error}"));
+                    self.fence(&error.to_string());
                 }
             }
             TransferReadError::Log(_) => self.step_down_if_unreadable(now),

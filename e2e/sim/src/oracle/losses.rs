@@ -1,6 +1,6 @@
 //! The losses of data that the faults have caused, so that the checks can tell them from those of a bug.
 
-use mainstay_record::{Batch, EntryId, Epoch, LogIndex, NodeId};
+use mainstay_record::{Batch, EntryId, Epoch, NodeId};
 
 use super::Oracle;
 
@@ -25,10 +25,7 @@ impl Oracle {
         self.statistics.lost_flush_windows += 1;
         nodes.iter().for_each(|node| self.lost_entries(*node));
         let replicas = || nodes.iter().filter_map(|node| self.replicas.get(node));
-        let unsynced = replicas().flat_map(|replica| {
-            let indexes = (replica.durable.0 + 1..=replica.entries.last.index.0).map(LogIndex);
-            indexes.filter_map(|index| replica.entries.entry(index))
-        });
+        let unsynced = replicas().flat_map(|replica| replica.entries_after(replica.durable));
         self.forfeited.extend(unsynced.filter(|id| !replicas().any(|replica| replica.keeps(*id, true))));
     }
 
@@ -37,8 +34,7 @@ impl Oracle {
         self.statistics.lost_disks += 1;
         let Some(lost) = self.replicas.get(&node).filter(|_| self.async_mode) else { return };
         let others = || self.replicas.iter().filter(|(other, _)| **other != node).map(|(_, other)| other);
-        let indexes = (lost.entries.base.index.0 + 1..=lost.entries.last.index.0).map(LogIndex);
-        let entries = indexes.filter_map(|index| lost.entries.entry(index));
+        let entries = lost.entries_after(lost.entries.base.index);
         self.forfeited.extend(entries.filter(|id| !others().any(|other| other.keeps(*id, true))));
     }
 

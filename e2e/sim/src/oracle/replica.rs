@@ -31,6 +31,11 @@ impl Replica {
         !self.receiving_snapshot && entry.index <= kept && self.entries.entry(entry.index) == Some(entry)
     }
 
+    /// The entries of the log after this index.
+    pub(super) fn entries_after(&self, index: LogIndex) -> impl Iterator<Item = EntryId> {
+        (index.0 + 1..=self.entries.last.index.0).filter_map(|at| self.entries.entry(LogIndex(at)))
+    }
+
     /// The process has started with this log, which is all on the disk.
     pub(super) fn started(&mut self, entries: &Extent) {
         (self.entries, self.durable) = (entries.clone(), entries.last.index);

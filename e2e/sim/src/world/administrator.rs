@@ -1,5 +1,5 @@
-//! What the operations pages ask an administrator to do after the faults, because brokers and operator must not decide
-//! it: making room for divergent tails, and accepting a loss of data.
+//! The administrator follows the operations pages after the faults: makes room for divergent tails, and accepts a loss
+//! of data. Brokers and operator must not decide these.
 
 use std::path::Path;
 

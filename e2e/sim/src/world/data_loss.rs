@@ -57,8 +57,8 @@ impl World {
             return;
         }
         let disk = self.machines[node].disk.clone();
-        let snapshots = files(&disk, SNAPSHOTS, ".snap");
-        let files = if self.plan.damages_snapshots { snapshots } else { files(&disk, LOG, ".seg") };
+        let (folder, suffix) = if self.plan.damages_snapshots { (SNAPSHOTS, ".snap") } else { (LOG, ".seg") };
+        let files = files(&disk, folder, suffix);
         if files.is_empty() {
             return;
         }

@@ -112,7 +112,8 @@ impl World {
     }
 
     /// Fills limited disks: in most runs, the consumers pause until the leader is short of space, or until the phase
-    /// with faults ends. With retention by age alone, they stay paused until there is space again. Returns whether the leader was short of space.
+    /// with faults ends. With retention by age alone, they stay paused until there is space again. Returns whether
+    /// the leader was short of space.
     async fn fill_disks(&mut self) -> bool {
         self.oracle.statistics.limited_disks += 1;
         if self.rng.chance(200) {
