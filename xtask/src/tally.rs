@@ -1,6 +1,7 @@
 //! Collects test results: what passed, what failed and why, and how long it took. Prints the last line, which CI reads.
 //!
-//! Often only the end of a long output is kept, so the first lines of every failure are repeated there.
+//! Often only the end of a long output is kept, so the first lines of every failure are repeated there. That end may
+//! be as short as 2 kB, so each failure's name and reason come once more, last.
 
 mod read;
 
@@ -15,6 +16,8 @@ pub(crate) use read::Execution;
 const MAX_LINES: usize = 12;
 /// Longer lines are cut.
 const MAX_LINE_BYTES: usize = 600;
+/// Length of a failure's name and reason in the last lines.
+const MAX_SUMMARY_BYTES: usize = 500;
 /// Rows in the table of times.
 const MAX_ROWS: usize = 40;
 
@@ -35,6 +38,16 @@ pub(crate) struct Tally {
 struct Failure {
     name: String,
     output: Vec<String>,
+}
+
+impl Failure {
+    /// The name and the beginning of the output, in one line.
+    fn summary(&self) -> String {
+        let output: Vec<&str> = self.output.iter().map(|line| line.trim()).collect();
+        let mut line = format!("{}: {}", self.name, output.join(" "));
+        line.truncate(line.floor_char_boundary(MAX_SUMMARY_BYTES));
+        line
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -140,6 +153,9 @@ impl Tally {
             println!("failed: {}", failure.name);
             failure.output.iter().for_each(|line| println!("    {}", line.trim()));
         }
+        for failure in &self.failures {
+            println!("in short: {}", failure.summary());
+        }
         let skipped = match self.skipped.len() {
             0 => String::new(),
             number => format!(", {number} skipped"),
@@ -158,6 +174,16 @@ mod tests {
     #[test]
     fn a_run_without_tests_fails() {
         assert!(Tally::default().finish().is_err());
+    }
+
+    #[test]
+    fn the_summary_of_a_failure_with_long_output_is_one_short_line_with_its_name_and_reason() {
+        let mut tally = Tally::default();
+        let log_line = format!("\n    a {}", "é".repeat(400));
+        tally.count("scaling", Some(&format!("no leader{}", log_line.repeat(MAX_LINES))));
+        let summary = tally.failures[0].summary();
+        assert!(summary.starts_with("scaling: no leader a é"), "{summary}");
+        assert!(summary.len() <= MAX_SUMMARY_BYTES && !summary.contains('\n'), "{summary}");
     }
 
     #[test]
