@@ -1,5 +1,6 @@
 //! A `BrokerCluster` in its own namespace, with everything that scenarios do to it.
 
+mod brokers;
 mod credentials;
 
 use std::collections::BTreeSet;
@@ -10,44 +11,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use mainstay_checker::Moment;
 use mainstay_clusters::wait_until;
-use serde::Deserialize;
 use serde_json::Value;
 
+pub use self::brokers::Leader;
 pub use self::credentials::Credentials;
 use crate::log::log;
 use crate::sigkill;
 use crate::world::World;
-
-/// A broker in the output of `mainstay cluster status`.
-#[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Broker {
-    pub(crate) group: u32,
-    pub(crate) member: String,
-    pub(crate) role: String,
-    pub(crate) epoch: u64,
-    pub(crate) serving: bool,
-    pub(crate) quarantined_records: u64,
-    pub(crate) problem: String,
-}
-
-/// A row in the output of `mainstay member list`: a member of a broker group, or a broker that waits to join.
-#[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Member {
-    /// Missing if no broker uses this node id any more.
-    pub(crate) member: Option<String>,
-    pub(crate) node_id: Option<String>,
-    pub(crate) part: String,
-    pub(crate) leads: bool,
-    pub(crate) changing: bool,
-}
-
-/// The leader of a broker group, and the Kubernetes node it runs on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leader {
-    pub pod: String,
-    pub node: String,
-    pub epoch: u64,
-}
 
 /// A `BrokerCluster` in its own namespace. [`Deployment::remove`] deletes both.
 #[derive(Debug)]
@@ -258,42 +228,6 @@ impl<'w> Deployment<'w> {
         self.mainstay(&["topic", "create", topic, "--queues", &queues.to_string()]).map(drop)
     }
 
-    pub(crate) fn brokers(&self) -> Result<Vec<Broker>> {
-        let printed = self.mainstay(&["cluster", "status", "--output", "json"])?;
-        serde_json::from_str(&printed).context("parse `mainstay cluster status --output json`")
-    }
-
-    pub(crate) fn members(&self) -> Result<Vec<Member>> {
-        let printed = self.mainstay(&["member", "list", "--output", "json"])?;
-        serde_json::from_str(&printed).context("parse `mainstay member list --output json`")
-    }
-
-    /// The serving leader of a broker group, as the brokers report it.
-    pub fn leader(&self, group: u32) -> Result<Leader> {
-        let brokers = self.brokers()?;
-        let leading = brokers
-            .iter()
-            .filter(|broker| broker.group == group && broker.role == "leader" && broker.serving)
-            .max_by_key(|broker| broker.epoch)
-            .with_context(|| format!("group {group} has no serving leader: {brokers:?}"))?;
-        let pod = self.get(&format!("pod/{}", leading.member))?;
-        Ok(Leader { pod: leading.member.clone(), node: text(&pod["spec"]["nodeName"]), epoch: leading.epoch })
-    }
-
-    /// Waits for a leader other than `old`, or for the same pod as leader in a newer epoch.
-    pub fn wait_new_leader(&self, group: u32, old: &Leader, deadline: Duration) -> Result<Leader> {
-        let mut found = None;
-        wait_until(&format!("a leader other than {}", old.pod), deadline, || match self.leader(group) {
-            Ok(leader) if leader.pod != old.pod || leader.epoch > old.epoch => {
-                found = Some(leader);
-                Ok(None)
-            }
-            Ok(leader) => Ok(Some(format!("{} is still the leader", leader.pod))),
-            Err(error) => Ok(Some(format!("{error:#}"))),
-        })?;
-        found.context("no leader")
-    }
-
     /// Kills a broker with SIGKILL and deletes its pod without a grace period, so that a new pod replaces it. Returns
     /// the time of the kill.
     pub fn kill(&self, pod: &str) -> Result<Moment> {
@@ -315,52 +249,6 @@ impl<'w> Deployment<'w> {
         let killed = self.kill(pod)?;
         self.wait_other_uid(&claim, &before, Duration::from_secs(60))?;
         Ok(killed)
-    }
-
-    /// Waits until the pod runs with a new node id, and this node has replaced `old` as a member.
-    pub(crate) fn wait_replaced(&self, pod: &str, old: &str, deadline: Duration) -> Result<Duration> {
-        wait_until(&format!("a new node to replace {pod}"), deadline, || {
-            let members = match self.members() {
-                Ok(members) => members,
-                Err(error) => return Ok(Some(format!("{error:#}"))),
-            };
-            let is = |member: &&Member| member.member.as_deref() == Some(pod);
-            let counts = |member: &Member| member.part == "voter" && !member.changing;
-            let replaced = members
-                .iter()
-                .filter(is)
-                .any(|member| counts(member) && member.node_id.as_deref().is_some_and(|node| node != old));
-            let gone = members.iter().all(|m| m.node_id.as_deref() != Some(old) || !counts(m));
-            Ok((!replaced || !gone).then(|| format!("{members:?}")))
-        })
-    }
-
-    /// Waits until all brokers are healthy: each broker group has one leader, and all other brokers follow it.
-    pub fn wait_healthy(&self, deadline: Duration) -> Result<Duration> {
-        wait_until("all brokers to be healthy", deadline, || {
-            Ok(match self.brokers() {
-                Ok(brokers) => self.unhealthy_broker(&brokers),
-                Err(error) => Some(format!("{error:#}")),
-            })
-        })
-    }
-
-    /// Describes the first unhealthy broker. A former leader that has not yet heard of the new one still reports the
-    /// role `leader`, but in an older epoch.
-    fn unhealthy_broker(&self, brokers: &[Broker]) -> Option<String> {
-        if brokers.len() != self.brokers.len() {
-            return Some(format!("only {} brokers answer", brokers.len()));
-        }
-        brokers.iter().find_map(|broker| {
-            let group = || brokers.iter().filter(|other| other.group == broker.group);
-            let leaders = group().filter(|other| other.role == "leader").count();
-            let together = group().all(|other| other.epoch == broker.epoch);
-            let is_active =
-                matches!(broker.role.as_str(), "leader" | "follower") && broker.problem.is_empty();
-            (leaders != 1 || !together || !is_active).then(|| {
-                format!("{} is {} in epoch {} {}", broker.member, broker.role, broker.epoch, broker.problem)
-            })
-        })
     }
 
     /// Reasons and messages of the events in the namespace.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use mainstay_clusters::wait_until;
 use serde_json::json;
 
@@ -62,9 +62,11 @@ fn run(world: &World) -> Result<()> {
 
 /// Open connections would hide a certificate that others refuse.
 fn restart_follower(deployment: &Deployment<'_>) -> Result<()> {
-    let brokers = deployment.brokers()?;
-    let follower = brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
-    deployment.delete_until_replaced(&format!("pod/{}", follower.member), &[], Duration::from_secs(60))?;
+    deployment.delete_until_replaced(
+        &format!("pod/{}", deployment.follower()?),
+        &[],
+        Duration::from_secs(60),
+    )?;
     deployment.wait_healthy(Duration::from_secs(60)).map(drop)
 }
 

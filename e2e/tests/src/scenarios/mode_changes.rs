@@ -1,10 +1,14 @@
 //! A group changes its size, its write quorum and its replication mode while messages flow, alone and together. No
 //! broker restarts, and the leader stays.
 
-use anyhow::{Result, ensure};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mainstay_clusters::wait_until;
 
 use super::{ONE_REPLICA, ROLLOUT, Scenario, Scope};
 use crate::changes::{Changes, Restarts};
+use crate::deployment::Deployment;
 use crate::world::{Precision, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -35,8 +39,7 @@ fn run(world: &World) -> Result<()> {
             deployment.patch_spec(spec)?;
             deployment.wait_pod_count()
         })?;
-        let voters = &changes.deployment.get("brokergroup/orders-0")?["status"]["voters"];
-        ensure!(voters["mode"] == mode && voters["writeQuorum"] == write_quorum, "{name}: {voters}");
+        check_status(&changes.deployment, mode, write_quorum).context(name)?;
         let now = changes.deployment.leader(0)?;
         // Beside other tests, a leader may be held up for longer than its followers wait.
         ensure!(
@@ -48,4 +51,15 @@ fn run(world: &World) -> Result<()> {
         changes.deployment.scale(3, ROLLOUT).err().map(|error| format!("{error:#}")).unwrap_or_default();
     ensure!(refusal.contains("None keeps a single copy"), "a number that does not fit the mode: {refusal}");
     changes.finish()
+}
+
+/// The cluster is ready, so its own status must have the mode. The operator may write the group's status after it.
+fn check_status(deployment: &Deployment<'_>, mode: &str, write_quorum: u32) -> Result<()> {
+    let cluster = &deployment.get("brokercluster/orders")?["status"];
+    ensure!(cluster["mode"] == mode, "the cluster was ready in another mode: {cluster}");
+    wait_until("the BrokerGroup to have the voters", Duration::from_secs(10), || {
+        let voters = &deployment.get("brokergroup/orders-0")?["status"]["voters"];
+        Ok((voters["mode"] != mode || voters["writeQuorum"] != write_quorum).then(|| voters.to_string()))
+    })
+    .map(drop)
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use mainstay_checker::{Moment, Options};
 use mainstay_clusters::{output, wait_until};
 
@@ -78,8 +78,7 @@ fn run(world: &World) -> Result<()> {
 
 /// Returns the new leader.
 fn promote(plugin: &Plugin<'_>) -> Result<String> {
-    let mut brokers = plugin.deployment.brokers()?.into_iter();
-    let follower = brokers.find(|broker| broker.role == "follower").context("no broker follows")?.member;
+    let follower = plugin.deployment.follower()?;
     plugin.run(&format!("promote {follower}"))?;
     let status = plugin.run("status")?;
     println!("$ kubectl mainstay status\n{status}");

@@ -46,9 +46,11 @@ fn run(world: &World) -> Result<()> {
 
     let change = r#"{"stringData": {"token": "changed-by-hand"}}"#;
     deployment.kubectl(&["patch", "secret", "orders-internal", "--patch", change])?;
-    let brokers = deployment.brokers()?;
-    let follower = brokers.iter().find(|broker| broker.role == "follower").context("no broker follows")?;
-    deployment.delete_until_replaced(&format!("pod/{}", follower.member), &[], Duration::from_secs(60))?;
+    deployment.delete_until_replaced(
+        &format!("pod/{}", deployment.follower()?),
+        &[],
+        Duration::from_secs(60),
+    )?;
     deployment.wait_healthy(Duration::from_secs(60))?;
     let so_far = traffic.acknowledged()?;
     traffic.wait_acknowledged(so_far + 200, Duration::from_secs(60))?;

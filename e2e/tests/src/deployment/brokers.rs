@@ -1,0 +1,145 @@
+//! What the brokers of a deployment say about themselves: their roles, their leader and their members.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use mainstay_clusters::wait_until;
+use serde::Deserialize;
+
+use super::{Deployment, text};
+
+/// A broker in the output of `mainstay cluster status`.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Broker {
+    pub(crate) group: u32,
+    pub(crate) member: String,
+    pub(crate) role: String,
+    pub(crate) epoch: u64,
+    pub(crate) serving: bool,
+    pub(crate) quarantined_records: u64,
+    pub(crate) problem: String,
+}
+
+/// A row in the output of `mainstay member list`: a member of a broker group, or a broker that waits to join.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Member {
+    /// Missing if no broker uses this node id any more.
+    pub(crate) member: Option<String>,
+    pub(crate) node_id: Option<String>,
+    pub(crate) part: String,
+    pub(crate) leads: bool,
+    pub(crate) changing: bool,
+}
+
+/// The leader of a broker group, and the Kubernetes node it runs on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leader {
+    pub pod: String,
+    pub node: String,
+    pub epoch: u64,
+}
+
+impl Deployment<'_> {
+    pub(crate) fn brokers(&self) -> Result<Vec<Broker>> {
+        let printed = self.mainstay(&["cluster", "status", "--output", "json"])?;
+        serde_json::from_str(&printed).context("parse `mainstay cluster status --output json`")
+    }
+
+    pub(crate) fn members(&self) -> Result<Vec<Member>> {
+        let printed = self.mainstay(&["member", "list", "--output", "json"])?;
+        serde_json::from_str(&printed).context("parse `mainstay member list --output json`")
+    }
+
+    /// The serving leader of a broker group, as the brokers report it.
+    pub fn leader(&self, group: u32) -> Result<Leader> {
+        first_answer("a serving leader", || self.leader_now(group))
+    }
+
+    /// The pod of a follower.
+    pub(crate) fn follower(&self) -> Result<String> {
+        first_answer("a follower", || {
+            let follower = self.brokers()?.into_iter().find(|broker| broker.role == "follower");
+            Ok(follower.context("no broker follows")?.member)
+        })
+    }
+
+    fn leader_now(&self, group: u32) -> Result<Leader> {
+        let brokers = self.brokers()?;
+        let leading = brokers
+            .iter()
+            .filter(|broker| broker.group == group && broker.role == "leader" && broker.serving)
+            .max_by_key(|broker| broker.epoch)
+            .with_context(|| format!("group {group} has no serving leader: {brokers:?}"))?;
+        let pod = self.get(&format!("pod/{}", leading.member))?;
+        Ok(Leader { pod: leading.member.clone(), node: text(&pod["spec"]["nodeName"]), epoch: leading.epoch })
+    }
+
+    /// Waits for a leader other than `old`, or for the same pod as leader in a newer epoch.
+    pub fn wait_new_leader(&self, group: u32, old: &Leader, deadline: Duration) -> Result<Leader> {
+        let mut found = None;
+        wait_until(&format!("a leader other than {}", old.pod), deadline, || match self.leader_now(group) {
+            Ok(leader) if leader.pod != old.pod || leader.epoch > old.epoch => {
+                found = Some(leader);
+                Ok(None)
+            }
+            Ok(leader) => Ok(Some(format!("{} is still the leader", leader.pod))),
+            Err(error) => Ok(Some(format!("{error:#}"))),
+        })?;
+        found.context("no leader")
+    }
+
+    /// Waits until the pod runs with a new node id, and this node has replaced `old` as a member.
+    pub(crate) fn wait_replaced(&self, pod: &str, old: &str, deadline: Duration) -> Result<Duration> {
+        wait_until(&format!("a new node to replace {pod}"), deadline, || {
+            let members = match self.members() {
+                Ok(members) => members,
+                Err(error) => return Ok(Some(format!("{error:#}"))),
+            };
+            let is = |member: &&Member| member.member.as_deref() == Some(pod);
+            let counts = |member: &Member| member.part == "voter" && !member.changing;
+            let replaced = members
+                .iter()
+                .filter(is)
+                .any(|member| counts(member) && member.node_id.as_deref().is_some_and(|node| node != old));
+            let gone = members.iter().all(|m| m.node_id.as_deref() != Some(old) || !counts(m));
+            Ok((!replaced || !gone).then(|| format!("{members:?}")))
+        })
+    }
+
+    /// Waits until all brokers are healthy: each broker group has one leader, and all other brokers follow it.
+    pub fn wait_healthy(&self, deadline: Duration) -> Result<Duration> {
+        wait_until("all brokers to be healthy", deadline, || {
+            Ok(match self.brokers() {
+                Ok(brokers) => self.unhealthy_broker(&brokers),
+                Err(error) => Some(format!("{error:#}")),
+            })
+        })
+    }
+
+    /// Describes the first unhealthy broker. A former leader that has not yet heard of the new one still reports the
+    /// role `leader`, but in an older epoch.
+    fn unhealthy_broker(&self, brokers: &[Broker]) -> Option<String> {
+        if brokers.len() != self.brokers.len() {
+            return Some(format!("only {} brokers answer", brokers.len()));
+        }
+        brokers.iter().find_map(|broker| {
+            let group = || brokers.iter().filter(|other| other.group == broker.group);
+            let leaders = group().filter(|other| other.role == "leader").count();
+            let together = group().all(|other| other.epoch == broker.epoch);
+            let is_active =
+                matches!(broker.role.as_str(), "leader" | "follower") && broker.problem.is_empty();
+            (leaders != 1 || !together || !is_active).then(|| {
+                format!("{} is {} in epoch {} {}", broker.member, broker.role, broker.epoch, broker.problem)
+            })
+        })
+    }
+}
+
+/// Asks until there is an answer. On a busy machine, one status may list a healthy broker as unreachable.
+fn first_answer<T>(what: &str, ask: impl Fn() -> Result<T>) -> Result<T> {
+    let mut answer = None;
+    wait_until(what, Duration::from_secs(15), || {
+        Ok(ask().map(|found| answer = Some(found)).err().map(|error| format!("{error:#}")))
+    })?;
+    answer.context("no answer")
+}
