@@ -1,6 +1,9 @@
 //! Scaling that cannot go on, and decisions that must not mistake pods that join or leave for members.
 
-use mainstay_crds::group::{Addresses, BrokerAddress, GroupAddresses, OrderKind};
+use mainstay_crds::{
+    cluster::Mode as SpecMode,
+    group::{Addresses, BrokerAddress, GroupAddresses, OrderKind},
+};
 use mainstay_operator::group::decide::{
     Decision,
     action::Action,
@@ -108,6 +111,39 @@ fn a_refused_change_is_explained_and_tried_again() {
     }
     assert!((5..=8).contains(&requests), "{requests}");
     assert!(ready(&observed).1.contains("refused: too few members"), "{:?}", ready(&observed));
+}
+
+#[test]
+fn a_group_is_not_ready_before_its_new_voters_are_committed() {
+    let (mut observed, mut memory) = converged(RAFT, 3);
+    scale(&mut observed, 3, Mode::Async);
+    let report = leader(&mut observed);
+    (report.kind, report.write_quorum, report.changing) = (SpecMode::Async, 1, true);
+    watch(&mut observed, &mut memory, 10..12);
+    assert_eq!(ready(&observed).0, "Scaling", "{:?}", ready(&observed));
+    leader(&mut observed).changing = false;
+    watch(&mut observed, &mut memory, 12..13);
+    assert_eq!(ready(&observed).0, "AsExpected", "{:?}", ready(&observed));
+}
+
+/// Otherwise the status would be `Ready` and name the old mode.
+#[test]
+fn a_group_is_not_ready_while_only_followers_report_the_new_mode() {
+    let (mut observed, mut memory) = converged(RAFT, 3);
+    scale(&mut observed, 3, Mode::Async);
+    watch(&mut observed, &mut memory, 10..11);
+    for ordinal in 0..3 {
+        let report = report_of(&mut observed, ordinal);
+        (report.kind, report.write_quorum) = (SpecMode::Async, 1);
+        report.membership_version += 2;
+    }
+    let late = observed.members[0].report.take();
+    let mode = |observed: &Observed| observed.recorded.voters.as_ref().map(|voters| voters.mode);
+    watch(&mut observed, &mut memory, 11..12);
+    assert_eq!((ready(&observed).0, mode(&observed)), ("Scaling", Some(SpecMode::Raft)));
+    observed.members[0].report = late;
+    watch(&mut observed, &mut memory, 12..13);
+    assert_eq!((ready(&observed).0, mode(&observed)), ("AsExpected", Some(SpecMode::Async)));
 }
 
 #[test]
