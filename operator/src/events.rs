@@ -7,6 +7,8 @@ use kube::{
 };
 use tracing::{info, warn};
 
+use crate::api_error::{brief, is_namespace_terminating};
+
 /// Longest note that the API server accepts.
 const MAX_NOTE_LENGTH: usize = 1000;
 
@@ -32,7 +34,10 @@ pub async fn publish(
         secondary: None,
     };
     let recorder = Recorder::new(client.clone(), reporter);
-    if let Err(error) = recorder.publish(&event, regarding).await {
-        warn!(%error, reason, "cannot write the event");
+    match recorder.publish(&event, regarding).await {
+        Err(error) if !is_namespace_terminating(&error) => {
+            warn!(error = brief(&error), reason, "cannot write the event");
+        }
+        _ => {}
     }
 }

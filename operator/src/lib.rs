@@ -9,6 +9,8 @@
 //! Without the feature `controller`, only what needs no tasks, clocks and sockets is compiled. The simulation runs it.
 
 #[cfg(feature = "controller")]
+mod api_error;
+#[cfg(feature = "controller")]
 pub mod cluster;
 #[cfg(feature = "controller")]
 pub mod context;

@@ -25,7 +25,10 @@ use super::{
     },
     storage_class,
 };
-use crate::names;
+use crate::{
+    api_error::{self, brief, is_conflict},
+    names,
+};
 
 /// Why a spec could not be applied.
 #[derive(Debug, thiserror::Error)]
@@ -46,11 +49,9 @@ pub enum ApplyError {
     Unobserved(#[from] Unobserved),
 }
 
-/// The message of the API server, without the rest of its response.
-pub(super) fn brief(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => status.message.clone(),
-        other => other.to_string(),
+impl ApplyError {
+    pub(super) fn is_namespace_terminating(&self) -> bool {
+        matches!(self, Self::Kube { error, .. } if api_error::is_namespace_terminating(error))
     }
 }
 
@@ -104,10 +105,6 @@ pub async fn apply(
         );
     }
     Ok(applied)
-}
-
-fn is_conflict(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.is_conflict())
 }
 
 /// Applies the configuration and the StatefulSet of a group. Returns the StatefulSet.

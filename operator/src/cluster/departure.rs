@@ -28,6 +28,7 @@ use super::{
     volumes,
 };
 use crate::{
+    api_error,
     context::Context,
     group::{brokers::Brokers, pods},
     names,
@@ -82,7 +83,7 @@ impl Removal<'_> {
                 if has_formed(group) {
                     self.check_informed()?;
                 }
-                self.delete(group).await.map_err(|error| apply::brief(&error))
+                self.delete(group).await.map_err(|error| api_error::brief(&error))
             }
             _ if !is_surplus => self.record(group, None).await,
             _ if self.has_never_run(group) => self.record(group, Some(Departure::Deleting)).await,
@@ -153,7 +154,7 @@ impl Removal<'_> {
         } });
         let api = apply::api(&self.context.client, &self.plan.identity, Kind::BrokerGroup);
         let written = api.patch(&group.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await;
-        written.map_err(|error| apply::brief(&error))?;
+        written.map_err(|error| api_error::brief(&error))?;
         info!(group = group.name_any(), departure = ?next, "recorded the next step of the group's removal");
         Ok(if next.is_some() {
             "the brokers are being informed of the next step"

@@ -11,6 +11,7 @@ mod group_tasks;
 mod network;
 pub mod object_watch;
 pub mod reconciler;
+mod refusals;
 pub mod resources;
 pub mod secrets;
 pub mod status;

@@ -28,6 +28,7 @@ use super::{
     group_tasks::GroupTasks,
     network,
     object_watch::{ObjectWatch, cluster_key},
+    refusals::{invalid, missing_group, not_applied, surplus_pods, unlisted},
     resources::{FieldError, Identity, Plan, actions::Actions, groups::ExistingGroups, read_spec},
     secrets,
     status::{self, ObservedGroup, Refusal},
@@ -179,6 +180,7 @@ impl<'a> ClusterReconciler<'a> {
                 let note = format!("a new certificate waits for {pod}, which has not loaded the last files");
                 self.publish_event(object, true, reason::CERTIFICATE_DELAYED, &note).await;
             }
+            Err(error) if error.is_namespace_terminating() => {}
             Err(error) => warn!(cluster = object.name_any(), %error, "cannot keep the internal credentials"),
         }
     }
@@ -234,6 +236,7 @@ impl<'a> ClusterReconciler<'a> {
         let pending = removing
             .or(network)
             .or_else(|| missing_group(&plan, obstacle))
+            .or_else(|| surplus_pods(&plan))
             .or_else(|| storage_class::pending(&plan, &groups, &claims))
             .or_else(|| self.credentials.pending());
         let owners_set = volumes::set_owners(client, &plan, &claims).await;
@@ -371,13 +374,6 @@ fn read_actions(object: &DynamicObject) -> Result<Actions, FieldError> {
     Actions::read(&object.name_any(), object.annotations())
 }
 
-fn invalid(errors: &[FieldError]) -> Refusal {
-    Refusal {
-        reason: reason::INVALID_SPEC,
-        message: errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
-    }
-}
-
 async fn list_pods(context: &Context, identity: &Identity) -> Result<Vec<Pod>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), &identity.namespace);
     let selector = format!(
@@ -392,25 +388,4 @@ async fn list_pods(context: &Context, identity: &Identity) -> Result<Vec<Pod>, k
 fn broker_image(pod: &Pod) -> Option<&String> {
     let spec = pod.spec.as_ref().filter(|_| pod.metadata.deletion_timestamp.is_none())?;
     spec.containers.iter().find(|container| container.name == names::CONTAINER)?.image.as_ref()
-}
-
-fn unlisted(error: kube::Error) -> Refusal {
-    Refusal { reason: reason::APPLY_FAILED, message: format!("cannot list the cluster's objects: {error}") }
-}
-
-fn not_applied(identity: &Identity, error: &ApplyError) -> Refusal {
-    warn!(cluster = identity.name, %error, "cannot apply the spec");
-    let reason = match error {
-        ApplyError::Taken { .. } => reason::NAME_TAKEN,
-        ApplyError::Secret(_) => reason::SECRET_UNUSABLE,
-        _ => reason::APPLY_FAILED,
-    };
-    Refusal { reason, message: error.to_string() }
-}
-
-/// Names the first group of the spec that is not in use yet.
-fn missing_group(plan: &Plan, obstacle: Option<String>) -> Option<Refusal> {
-    let name = names::group(&plan.identity.name, plan.next_group()?);
-    let why = obstacle.unwrap_or_else(|| "it has had no leader".to_owned());
-    Some(Refusal { reason: reason::SCALING, message: format!("{name} is not in use yet: {why}") })
 }

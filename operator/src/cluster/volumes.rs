@@ -15,7 +15,7 @@ use super::{
     resources::{Identity, Plan, groups::group_of, objects, quantity::bytes},
     status::Refusal,
 };
-use crate::names;
+use crate::{api_error, names};
 
 /// The volume claims of the cluster, and those that an earlier cluster with the same name has left.
 pub(super) async fn claims(
@@ -93,7 +93,7 @@ pub(super) async fn grow(client: &Client, plan: &Plan, claims: &[PersistentVolum
 }
 
 fn refused(name: &str, wanted: &str, error: &kube::Error) -> Refusal {
-    let why = apply::brief(error);
+    let why = api_error::brief(error);
     let message = format!("{name} cannot grow to {wanted}, so storage.size may be taken back: {why}");
     Refusal { reason: reason::VOLUMES_TOO_SMALL, message }
 }

@@ -66,7 +66,8 @@ async fn a_group_grows_and_shrinks_and_its_pods_stay_the_same() {
     assert!(brokers.changes().len() > requests);
     assert_eq!(pods(&api), 3);
     brokers.refuse_changes(false);
-    eventually("one pod", || (pods(&api) == 1).then_some(())).await;
+    ready(&api).await;
+    assert_eq!(pods(&api), 1, "the cluster is ready before the last step");
     assert_eq!(brokers.changes().pop().expect("was requested").node_ids, [1]);
     (1..3).for_each(|ordinal| api.remove(&pod_path(&brokers.pod(ordinal))));
     ready(&api).await;

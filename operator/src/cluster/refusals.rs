@@ -1,0 +1,52 @@
+//! The reasons and messages with which the cluster reconciler says why a spec is not in force.
+
+use mainstay_crds::condition::reason;
+use tracing::{info, warn};
+
+use super::{
+    apply::ApplyError,
+    resources::{FieldError, Identity, Plan},
+    status::Refusal,
+};
+use crate::names;
+
+pub(super) fn invalid(errors: &[FieldError]) -> Refusal {
+    Refusal {
+        reason: reason::INVALID_SPEC,
+        message: errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+    }
+}
+
+pub(super) fn unlisted(error: kube::Error) -> Refusal {
+    Refusal { reason: reason::APPLY_FAILED, message: format!("cannot list the cluster's objects: {error}") }
+}
+
+pub(super) fn not_applied(identity: &Identity, error: &ApplyError) -> Refusal {
+    if error.is_namespace_terminating() {
+        info!(namespace = identity.namespace, cluster = identity.name, "the namespace is being deleted");
+    } else {
+        warn!(namespace = identity.namespace, cluster = identity.name, %error, "cannot apply the spec");
+    }
+    let reason = match error {
+        ApplyError::Taken { .. } => reason::NAME_TAKEN,
+        ApplyError::Secret(_) => reason::SECRET_UNUSABLE,
+        _ => reason::APPLY_FAILED,
+    };
+    Refusal { reason, message: error.to_string() }
+}
+
+/// Names the first group of the spec that is not in use yet.
+pub(super) fn missing_group(plan: &Plan, obstacle: Option<String>) -> Option<Refusal> {
+    let name = names::group(&plan.identity.name, plan.next_group()?);
+    let why = obstacle.unwrap_or_else(|| "it has had no leader".to_owned());
+    Some(Refusal { reason: reason::SCALING, message: format!("{name} is not in use yet: {why}") })
+}
+
+/// Names the first group whose StatefulSet has yet to shrink. `Ready` would otherwise turn false again for that step.
+pub(super) fn surplus_pods(plan: &Plan) -> Option<Refusal> {
+    let wanted = plan.spec.replicas.unsigned_abs();
+    let group = (0..plan.groups).find(|group| plan.members_of(*group).pods > wanted)?;
+    let message =
+        format!("{} still has the pods of former members", names::group(&plan.identity.name, group));
+    Some(Refusal { reason: reason::SCALING, message })
+}
