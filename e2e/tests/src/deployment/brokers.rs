@@ -136,7 +136,7 @@ impl Deployment<'_> {
 }
 
 /// Asks until there is an answer. On a busy machine, one status may list a healthy broker as unreachable.
-fn first_answer<T>(what: &str, ask: impl Fn() -> Result<T>) -> Result<T> {
+pub(crate) fn first_answer<T>(what: &str, ask: impl Fn() -> Result<T>) -> Result<T> {
     let mut answer = None;
     wait_until(what, Duration::from_secs(15), || {
         Ok(ask().map(|found| answer = Some(found)).err().map(|error| format!("{error:#}")))

@@ -14,6 +14,7 @@ use mainstay_clusters::wait_until;
 use serde_json::Value;
 
 pub use self::brokers::Leader;
+pub(crate) use self::brokers::first_answer;
 pub use self::credentials::Credentials;
 use crate::log::log;
 use crate::sigkill;

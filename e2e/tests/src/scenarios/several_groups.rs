@@ -10,7 +10,7 @@ use mainstay_clusters::wait_until;
 use serde_json::Value;
 
 use super::{ROLLOUT, Scenario, Scope, ensure_clean, namespace};
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, first_answer};
 use crate::traffic::{Traffic, TrafficOptions};
 use crate::world::World;
 
@@ -63,7 +63,9 @@ pub(super) fn groups_in_use(
     topic: &str,
     expected: usize,
 ) -> Result<BTreeSet<u64>> {
-    let printed = deployment.mainstay(&["topic", "describe", topic, "--output", "json"])?;
+    let printed = first_answer("the queues", || {
+        deployment.mainstay(&["topic", "describe", topic, "--output", "json"])
+    })?;
     let queues: Vec<Value> = serde_json::from_str(&printed).context("parse `topic describe`")?;
     ensure!(queues.len() == expected, "the topic has {} queues instead of {expected}", queues.len());
     let filled = queues.iter().filter(|queue| queue["max_offset"].as_u64() > Some(0));
