@@ -47,6 +47,6 @@ pub(super) fn surplus_pods(plan: &Plan) -> Option<Refusal> {
     let wanted = plan.spec.replicas.unsigned_abs();
     let group = (0..plan.groups).find(|group| plan.members_of(*group).pods > wanted)?;
     let message =
-        format!("{} still has the pods of former members", names::group(&plan.identity.name, group));
+        format!("{} has more pods than the spec asks for", names::group(&plan.identity.name, group));
     Some(Refusal { reason: reason::SCALING, message })
 }

@@ -282,8 +282,7 @@ fn publish_status(
     let not_serving_yet = leadership
         .healthy()
         .is_some_and(|leader| memory.leader.as_ref().is_none_or(|last| last.epoch != leader.epoch));
-    let unconfirmed = || scaling::unconfirmed(observed, leadership.healthy()?, &memory.voters);
-    let waits = Waits { election: blocked, scaling: waits.scaling.or_else(unconfirmed), ..waits };
+    let waits = Waits { election: blocked, ..waits };
     let mut status = status::build(observed, leadership, &memory.voters, waits);
     let member_pods = scaling::member_pods(observed, leadership.healthy(), memory, now);
     status.member_pods = i32::try_from(member_pods).ok();

@@ -34,13 +34,12 @@ pub fn is_complete(observed: &Observed, voters: &Voters) -> bool {
         && !observed.leaving_members().any(|member| is_voter(observed, member, voters))
 }
 
-/// Why the members that the spec asks for are not in force yet, although the operator has nothing more to do. The
-/// leader reports new voters before they are committed, and the last report of a late leader may have the old ones.
-pub fn unconfirmed(observed: &Observed, leader: Leader<'_>, voters: &Voters) -> Option<&'static str> {
-    let report = observed.member(leader.member)?.report.as_ref()?;
-    let is_joint = report.changing && report.learners.is_empty();
-    let is_confirmed = !is_joint && is_complete(observed, &Voters::in_force(observed, voters));
-    (!is_confirmed).then_some("the leader has not confirmed the last change")
+/// Whether the leader has committed the members that the spec asks for. It reports new voters before they are
+/// committed, and the last report of a late leader may still have the old ones.
+pub(super) fn is_confirmed(observed: &Observed, leader: Leader<'_>, voters: &Voters) -> bool {
+    let report = observed.member(leader.member).and_then(|member| member.report.as_ref());
+    let is_joint = report.is_some_and(|report| report.changing && report.learners.is_empty());
+    !is_joint && is_complete(observed, &Voters::in_force(observed, voters))
 }
 
 fn is_voter(observed: &Observed, member: &Member, voters: &Voters) -> bool {

@@ -14,7 +14,7 @@ use mainstay_crds::{
 use super::{
     leader::{Leader, Leadership},
     observed::{DiskState, Member, Mode, Observed, Pod, Report, Role, refusal},
-    pod_failure,
+    pod_failure, scaling,
     voters::Voters,
 };
 
@@ -88,7 +88,7 @@ pub fn build(
     let writable = writable(observed, leadership, voters, waits.election);
     let is_writable = writable.status;
     let mut updates =
-        vec![ready(observed, leader, waits), writable, failover_ready(observed, voters, leader)];
+        vec![ready(observed, voters, leader, waits), writable, failover_ready(observed, voters, leader)];
     // A broker that refuses the credentials may be the missing leader.
     if let Some(refusal) = refusal(observed.possible_members()) {
         for update in updates.iter_mut().filter(|update| update.reason == reason::NO_LEADER) {
@@ -137,7 +137,12 @@ pub fn equal_except_progress(a: &BrokerGroupStatus, b: &BrokerGroupStatus) -> bo
     without_progress(a) == without_progress(b)
 }
 
-fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> ConditionUpdate {
+fn ready(
+    observed: &Observed,
+    voters: &Voters,
+    leader: Option<Leader<'_>>,
+    waits: Waits<'_>,
+) -> ConditionUpdate {
     let no = |reason, message: String| ConditionUpdate::new(condition::READY, false, reason, message);
     let all = observed.wanted_members().count();
     let unready = observed.wanted_members().filter(|m| m.pod.as_ref().is_none_or(|pod| !pod.ready));
@@ -160,6 +165,9 @@ fn ready(observed: &Observed, leader: Option<Leader<'_>>, waits: Waits<'_>) -> C
     }
     if !unready.is_empty() {
         return no(reason::BROKERS_NOT_READY, format!("{counts}, but not {}", unready.join(", ")));
+    }
+    if leader.is_some_and(|leader| !scaling::is_confirmed(observed, leader, voters)) {
+        return no(reason::SCALING, "the leader has not confirmed the last change of the members".to_owned());
     }
     let outdated = |member: &&Member| member.pod.as_ref().is_some_and(|pod| pod.outdated);
     let old = observed.wanted_members().filter(outdated).count();
