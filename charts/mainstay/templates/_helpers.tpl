@@ -70,7 +70,7 @@ default
   verbs: [get, list, watch, create, patch, delete]
 # The operator creates Secrets for the internal port and the users of each cluster. It reads the Secrets that a cluster
 # or a user names. Users choose these names, so the rights cannot be limited by name, only by
-# namespace (watchNamespaces). It updates its own certificates, and can neither list nor delete Secrets.
+# namespace (watchNamespaces). It updates its own Secrets, and can neither list nor delete Secrets.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, update]

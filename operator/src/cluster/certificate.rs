@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::{
-    apply::{ApplyError, check_owner},
+    apply::ApplyError,
     resources::{
         FieldError, Identity,
         credentials::{SilentBrokers, lagging_broker, rotation_step},
         secrets::missing,
     },
-    secrets::{failed, owned},
+    secrets::{adopt, failed, owned},
 };
 use crate::names;
 
@@ -36,6 +36,7 @@ const FIELD: &str = "spec.internal.secretName";
 
 /// The two Secrets of one cluster.
 pub(super) struct CertificateSecrets<'a> {
+    client: &'a Client,
     api: Api<Secret>,
     identity: &'a Identity,
     /// The operator uses the same files as the brokers.
@@ -49,8 +50,8 @@ pub(super) struct Mounted {
 }
 
 impl<'a> CertificateSecrets<'a> {
-    pub(super) fn new(client: &Client, identity: &'a Identity, own: &'a CurrentCertificate) -> Self {
-        Self { api: Api::namespaced(client.clone(), &identity.namespace), identity, own }
+    pub(super) fn new(client: &'a Client, identity: &'a Identity, own: &'a CurrentCertificate) -> Self {
+        Self { client, api: Api::namespaced(client.clone(), &identity.namespace), identity, own }
     }
 
     /// The files in the Secret that the spec names. Without a name, those that the operator has issued.
@@ -112,9 +113,10 @@ impl<'a> CertificateSecrets<'a> {
     }
 
     async fn read_own(&self, name: &str) -> Result<Option<Secret>, ApplyError> {
-        let found = self.api.get_opt(name).await.map_err(|error| failed(name, error))?;
-        found.iter().try_for_each(|found| check_owner(self.identity, "Secret", name, &found.metadata))?;
-        Ok(found)
+        match self.api.get_opt(name).await.map_err(|error| failed(name, error))? {
+            Some(found) => adopt(self.client, self.identity, found).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     /// Creates the Secret, or replaces this resource version of it. Returns the new one.

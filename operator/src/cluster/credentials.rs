@@ -16,7 +16,7 @@ use serde_json::json;
 use tracing::debug;
 
 use super::{
-    apply::{self, ApplyError, check_owner},
+    apply::{self, ApplyError},
     certificate::{CertificateSecrets, Rotation, RotationEvent},
     resources::{Identity, credentials::MountedCredentials, objects::Kind},
     secrets,
@@ -116,8 +116,10 @@ impl ClusterCredentials {
             self.own.tokens.clear();
             return Ok(());
         }
-        let found = secrets::keep_token(client, identity, &self.own.tokens).await?;
-        found.map_or(Ok(()), |found| check_owner(identity, "Secret", &found.name_any(), &found.metadata))
+        if let Some(found) = secrets::keep_token(client, identity, &self.own.tokens).await? {
+            secrets::adopt(client, identity, found).await?;
+        }
+        Ok(())
     }
 
     /// Annotates the pods that may have old files. The kubelet then updates their mounts at once, not after a minute.

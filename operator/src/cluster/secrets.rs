@@ -1,18 +1,22 @@
 //! The Secrets of a cluster. Those that the spec names are checked; the operator's own are created if they do not
-//! exist. None of these is ever overwritten, and no value from one is ever logged.
+//! exist. No value in one is ever overwritten or logged.
 //!
 //! If the Secret with the token of the internal port is deleted, it returns with the same token. So a mistake has no
 //! effect on the brokers.
 
-use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-use kube::{Api, Client, api::PostParams};
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::Secret,
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+};
+use kube::{Api, Client, ResourceExt, api::PostParams};
 use mainstay_proto::token::{MAX_TOKEN_BYTES, Token};
 use rand::RngCore;
 use serde_json::json;
 use tracing::info;
 
 use super::{
-    apply::{ApplyError, check_owner},
+    apply::{self, ApplyError, check_owner},
     resources::{
         FieldError, Identity, Plan, objects,
         secrets::{self, AdministratorSecret, Data, Purpose},
@@ -46,8 +50,7 @@ pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, Appl
         .await?;
         return Ok(Some(name));
     };
-    check_owner(&plan.identity, "Secret", &name, &found.metadata)?;
-    let data = found.data.unwrap_or_default();
+    let data = adopt(client, &plan.identity, found).await?.data.unwrap_or_default();
     secrets::check(Purpose::Administrator, "spec.auth.administrator", &name, &data)?;
     Ok(None)
 }
@@ -87,6 +90,28 @@ pub async fn keep_token(
     Ok(found)
 }
 
+/// Makes the cluster the owner of a Secret that was made for an earlier cluster with its name. Kubernetes would
+/// otherwise delete it under the running brokers, or never. If that fails, the next call tries again.
+///
+/// # Errors
+/// When the Secret belongs to somebody else.
+pub(super) async fn adopt(client: &Client, identity: &Identity, found: Secret) -> Result<Secret, ApplyError> {
+    let name = found.name_any();
+    check_owner(identity, "Secret", &name, &found.metadata)?;
+    if apply::owns(identity, &found.metadata) || !apply::exists(client, identity).await.unwrap_or(false) {
+        return Ok(found);
+    }
+    let mut adopted = found.clone();
+    adopted.metadata.owner_references = owners(identity);
+    let api: Api<Secret> = Api::namespaced(client.clone(), &identity.namespace);
+    let written = api.replace(&name, &PostParams::default(), &adopted).await;
+    Ok(written.inspect_err(|error| info!(name, %error, "cannot adopt the Secret yet")).unwrap_or(found))
+}
+
+fn owners(identity: &Identity) -> Option<Vec<OwnerReference>> {
+    serde_json::from_value(json!([objects::owner(identity)])).ok()
+}
+
 /// Checks a Secret that the spec names.
 async fn check_named(api: &Api<Secret>, purpose: Purpose, field: &str, name: &str) -> Result<(), ApplyError> {
     let found = api.get_opt(name).await.map_err(|error| failed(name, error))?;
@@ -96,18 +121,17 @@ async fn check_named(api: &Api<Secret>, purpose: Purpose, field: &str, name: &st
 
 /// A Secret that belongs to the cluster.
 pub(super) fn owned(identity: &Identity, name: &str, type_: &str, data: Data) -> Secret {
-    let mut secret = Secret {
+    Secret {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),
             labels: Some(names::cluster_labels(&identity.name)),
+            owner_references: owners(identity),
             ..ObjectMeta::default()
         },
         data: Some(data),
         type_: Some(type_.to_owned()),
         ..Secret::default()
-    };
-    secret.metadata.owner_references = serde_json::from_value(json!([objects::owner(identity)])).ok();
-    secret
+    }
 }
 
 async fn create(

@@ -94,6 +94,33 @@ async fn a_new_cluster_adopts_the_objects_of_an_earlier_one_with_its_name() {
     running.end().await;
 }
 
+/// Kubernetes would delete them later, and the administrator would get another password.
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_is_replaced_at_once_keeps_its_secrets() {
+    for (authentication, expected) in [("MutualTls", 3), ("Token", 2)] {
+        let api = FakeApi::new();
+        let secrets = || -> Vec<Value> {
+            let objects = api.objects().into_iter().map(|(_, object)| object);
+            objects.filter(|object| object["kind"] == "Secret").collect()
+        };
+        let spec = json!({ "auth": { "enabled": true }, "internal": { "authentication": authentication } });
+        api.put(CLUSTER, cluster(spec.clone()));
+        let running = Running::start(&api, 1);
+        eventually("the StatefulSet", || api.get(SET)).await;
+        let data: Vec<Value> = secrets().iter().map(|secret| secret["data"].clone()).collect();
+        assert_eq!(data.len(), expected);
+
+        api.remove(CLUSTER);
+        let mut new = cluster(spec);
+        new["metadata"]["uid"] = json!("new-uid");
+        api.put(CLUSTER, new);
+        let is_adopted = |secret: &Value| secret["metadata"]["ownerReferences"][0]["uid"] == "new-uid";
+        eventually("adopted Secrets", || secrets().iter().all(is_adopted).then_some(())).await;
+        assert!(secrets().iter().map(|secret| &secret["data"]).eq(&data), "a value has changed");
+        running.end().await;
+    }
+}
+
 /// Applies the spec as the reconciler of the cluster with this uid.
 async fn apply_for(api: &FakeApi, uid: &str) -> Result<AppliedGroups, ApplyError> {
     let identity = Identity { name: "orders".into(), namespace: "default".into(), uid: uid.into() };
