@@ -12,7 +12,6 @@ use mainstay_clusters::wait_until;
 
 use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
-use crate::world::Precision;
 
 /// A process with one test client.
 #[derive(Debug)]
@@ -74,10 +73,8 @@ impl Client {
             }
         }
         let (mut command, endpoint) = launcher(deployment, options, endpoint, node, &name)?;
-        if world.precision != Precision::Rough {
-            // A client with a lower priority would report its own wait for a processor as a pause.
-            command.env("MAINSTAY_CLIENT_NICE", "0");
-        }
+        // A client with a lower priority would report its own wait for a processor as a pause.
+        command.env("MAINSTAY_CLIENT_NICE", "0");
         command.arg(options.language);
         if let Some(user) = &options.user {
             command.args(user.options()?);
