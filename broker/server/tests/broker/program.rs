@@ -153,11 +153,13 @@ fn a_port_in_use_is_reported_and_no_data_folder_is_created() {
     let data = folder.path().join("data");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    for flag in ["--listen", "--internal", "--http"] {
+    let flags = ["--listen", "--internal", "--http"];
+    for flag in flags {
         let mut command = program();
         command.arg("dev").arg("--data").arg(&data);
-        if flag != "--listen" {
-            command.args(["--listen", "127.0.0.1:0"]);
+        // The defaults are the neighbours of the client port, which another test may be using.
+        for other in flags.into_iter().filter(|other| *other != flag) {
+            command.args([other, "127.0.0.1:0"]);
         }
         command.args([flag, &address]);
         let said = fails(command, 1);
