@@ -13,6 +13,9 @@ use mainstay_clusters::wait_until;
 use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
 
+/// How long a client may try to start. On a busy machine, Java has needed more than 30 s for its first attempt.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A process with one test client.
 #[derive(Debug)]
 pub(super) struct Client {
@@ -90,6 +93,7 @@ impl Client {
                 "--name",
                 &name,
             ])
+            .args(["--start-timeout", &START_TIMEOUT.as_secs().to_string()])
             .args(arguments)
             .arg("--history")
             .arg(&history);
@@ -107,7 +111,7 @@ impl Client {
 
     /// Waits until the client has loaded its library, which takes seconds.
     fn wait_started(&mut self) -> Result<()> {
-        wait_until(&format!("{} to start", self.name), Duration::from_secs(60), || {
+        wait_until(&format!("{} to start", self.name), START_TIMEOUT, || {
             ensure!(self.is_running()?, "{} ended: {}", self.name, self.log_end());
             let started = std::fs::metadata(&self.history).is_ok_and(|file| file.len() > 0);
             Ok((!started).then(|| "its history is empty".into()))

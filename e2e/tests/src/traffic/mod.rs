@@ -11,7 +11,7 @@ use mainstay_checker::{
 };
 use mainstay_clusters::wait_until;
 
-use self::client::Client;
+use self::client::{Client, START_TIMEOUT};
 use crate::deployment::{Credentials, Deployment, text};
 
 /// How long the consumer may take to receive the rest after the last send. If an acknowledgement was lost, the message
@@ -136,9 +136,7 @@ impl Traffic {
 
     fn add(&mut self, mut producer: Client) -> Result<()> {
         let what = format!("the first acknowledgement of {}", producer.name);
-        wait_until(&what, Duration::from_secs(60), || {
-            Ok((producer.acknowledged()? == 0).then(|| producer.log_end()))
-        })?;
+        wait_until(&what, START_TIMEOUT, || Ok((producer.acknowledged()? == 0).then(|| producer.log_end())))?;
         self.extra_producers.push(producer);
         Ok(())
     }
