@@ -1,4 +1,4 @@
-//! What an error of the Kubernetes API server means.
+//! The operator classifies and shortens the errors of the Kubernetes API server.
 
 /// The message of the API server, without the rest of its response.
 pub(crate) fn brief(error: &kube::Error) -> String {

@@ -1,4 +1,4 @@
-//! What the brokers of a deployment say about themselves: their roles, their leader and their members.
+//! The brokers of a deployment report their roles, their leader and their members. Scenarios read and await these here.
 
 use std::time::Duration;
 

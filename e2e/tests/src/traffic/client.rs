@@ -13,7 +13,7 @@ use mainstay_clusters::wait_until;
 use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
 
-/// How long a client may try to start. On a busy machine, Java has needed more than 30 s for its first attempt.
+/// How long a client may try to start. On a busy machine, the Java client can need over 30 s for one attempt.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A process with one test client.
