@@ -11,6 +11,7 @@ mod invariants;
 mod reader;
 mod report;
 mod timeline;
+pub mod timing;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -52,9 +52,9 @@ const fn with_env(suite: Suite, env: &'static [(&'static str, &'static str)]) ->
     Suite { env, ..suite }
 }
 
-const STORAGE: &str = "mainstay-storage-tests";
+const STORAGE: &str = "mainstay-storage";
 const CONSENSUS: &str = "mainstay-consensus";
-const MESSAGING: &str = "mainstay-messaging-tests";
+const MESSAGING: &str = "mainstay-messaging";
 const BROKER: &str = "mainstay-broker";
 const OPERATOR: &str = "mainstay-operator";
 /// Simulates replicas, operator and clients together. These tests run for every bug that the tests of its component
