@@ -22,11 +22,16 @@ pub struct RealFileSystem;
 struct RealFile(fs::File);
 
 #[derive(Debug)]
-struct RealLock {
-    _file: fs::File,
-}
+struct RealLock(fs::File);
 
 impl FileLock for RealLock {}
+
+impl Drop for RealLock {
+    /// Closing the file is not enough: a child process that is being started has a copy of every descriptor.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
 
 impl FileSystem for RealFileSystem {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -83,7 +88,7 @@ impl FileSystem for RealFileSystem {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(RealLock { _file: file }))
+        Ok(Box::new(RealLock(file)))
     }
 
     fn boot_id(&self) -> u64 {
@@ -141,5 +146,20 @@ impl File for RealFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_lock_is_free_although_a_copy_of_its_descriptor_is_open() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        rustix::fs::flock(file.as_file(), FlockOperation::NonBlockingLockExclusive).unwrap();
+        let lock = RealLock(file.as_file().try_clone().unwrap());
+        assert!(RealFileSystem.lock(file.path()).is_err());
+        drop(lock);
+        RealFileSystem.lock(file.path()).unwrap();
     }
 }
