@@ -140,6 +140,12 @@ impl Replica {
             match command {
                 Command::ReleaseDue(_) => self.releasing_since = None,
                 Command::CopyForward(_) => self.copy_schedule.last = index,
+                // Otherwise the new consumer group would count as unused since this leader took over.
+                Command::CreateGroup(create) | Command::AutoCreateGroup(create)
+                    if outcome == (Outcome::GroupCreated { created: true }) =>
+                {
+                    self.usage.note(&create.name, self.clock.instant());
+                }
                 _ => {}
             }
             for wake in outcome.wakes(command) {

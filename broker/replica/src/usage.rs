@@ -1,6 +1,7 @@
 //! When the consumers of each consumer group last asked for messages, as far as this leader has seen.
 //!
-//! A new leader has not seen earlier requests, so it counts every consumer group as used when it takes over.
+//! A new leader has not seen earlier requests, so it counts every consumer group as used when it takes over. The
+//! creation of a consumer group counts as a use, too.
 
 use std::time::{Duration, Instant};
 
