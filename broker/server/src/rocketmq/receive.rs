@@ -86,6 +86,9 @@ impl ClientApi {
         let is_client_facing = caller.hops == 0;
         if is_client_facing {
             self.inner.clients.record_receive(client, request.auto_renew, Instant::now());
+            if let Some(attempt_id) = request.attempt_id.as_deref().filter(|id| !id.is_empty()) {
+                self.inner.renewals.begin_attempt(client, attempt_id);
+            }
         }
         let until = relay_end(caller, poll_end);
         let broker = request.message_queue.as_ref().and_then(|queue| queue.broker.as_ref());
@@ -135,6 +138,7 @@ impl ClientApi {
             client: client.to_owned(),
             group: request.group.clone().unwrap_or_default(),
             topic: topic.unwrap_or_default(),
+            attempt_id: request.attempt_id.clone(),
             connection: caller.connection.clone(),
             session: caller.session.clone(),
         };

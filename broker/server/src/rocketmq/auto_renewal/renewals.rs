@@ -7,7 +7,8 @@
 //!
 //! A live consumer may still not have received a message. If its connection breaks soon after the delivery, the message
 //! may be lost with it: its visibility is not renewed any more, and the handle stays valid until the timeout. A
-//! connection that stays open for [`DEAD_CONNECTION_TIMEOUT`] has delivered the message.
+//! connection that stays open for [`DEAD_CONNECTION_TIMEOUT`] has delivered the message. A response can also be lost
+//! on an open connection, if it comes after the deadline of its call. The client then repeats the call's attempt id.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -44,6 +45,7 @@ pub(crate) struct Recipient {
     pub(crate) client: ClientKey<'static>,
     pub(crate) group: Resource,
     pub(crate) topic: Resource,
+    pub(crate) attempt_id: Option<String>,
     /// The connection that the messages were sent over, if known.
     pub(crate) connection: Option<ConnectionHandle>,
     /// `None` without authentication.
@@ -64,7 +66,7 @@ enum DeliveryState {
     /// Written to a connection that is open.
     Sent,
     Delivered,
-    /// May be lost with its connection, and is not renewed any more.
+    /// May be lost with its connection or its call, and is not renewed any more.
     MaybeLost,
     /// The consumer has terminated. A new client with the same id does not inherit the message.
     ConsumerGone,
@@ -136,6 +138,17 @@ impl Renewals {
             by_client.remove::<str>(client.borrow());
         }
         removed.map(|renewal| renewal.current)
+    }
+
+    /// Stops renewing the messages of earlier calls with this attempt id. Clients repeat an id only if its call failed.
+    pub(crate) fn begin_attempt(&self, client: &ClientKey<'_>, attempt_id: &str) {
+        let mut by_client = self.by_client.lock();
+        let renewals = by_client.get_mut::<str>(client.borrow()).into_iter().flat_map(HashMap::values_mut);
+        for renewal in renewals.filter(|renewal| renewal.state != DeliveryState::ConsumerGone) {
+            if renewal.recipient.attempt_id.as_deref() == Some(attempt_id) {
+                renewal.state = DeliveryState::MaybeLost;
+            }
+        }
     }
 
     /// Records that the visibility of a message was renewed, which has created the handle `current`.
@@ -238,7 +251,8 @@ mod tests {
     fn renewals_over(connection: Option<ConnectionHandle>, now: Instant) -> Renewals {
         let renewals = Renewals::default();
         let (group, topic) = (name("g"), name("t"));
-        let recipient = Recipient { client: key("c").to_owned(), group, topic, connection, session: None };
+        let (client, attempt_id) = (key("c").to_owned(), Some("first".to_owned()));
+        let recipient = Recipient { client, group, topic, attempt_id, connection, session: None };
         renewals.add(&Arc::new(recipient), [handles().0].into_iter(), now);
         renewals
     }
@@ -331,6 +345,17 @@ mod tests {
         }
         assert!(renewals.due(later + VISIBILITY_TIMEOUT, |_| true).is_empty());
         assert_eq!(renewals.count.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn only_a_repeated_attempt_of_the_same_client_ends_the_renewal() {
+        let start = Instant::now();
+        let (renewals, later) = (renewals_at(start), start + Duration::from_secs(31));
+        renewals.begin_attempt(&key("c"), "second");
+        renewals.begin_attempt(&key("other"), "first");
+        assert_eq!(renewals.due(later, |_| true).len(), 1);
+        renewals.begin_attempt(&key("c"), "first");
+        assert!(renewals.due(later, |_| true).is_empty());
     }
 
     #[test]
