@@ -19,7 +19,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a broker may take to accept a connection, or to answer a call about messages.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection")]
@@ -185,7 +186,7 @@ impl Target {
 async fn connect(name: &str, address: &str, certificate: CurrentCertificate) -> anyhow::Result<Channel> {
     Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| anyhow!("{name} '{address}' is not host:port: {error}"))?
-        .connect_with_connector(Dialer { certificate, fallback: Fallback::None, timeout: CONNECT_TIMEOUT })
+        .connect_with_connector(Dialer { certificate, fallback: Fallback::None, timeout: TIMEOUT })
         .await
         .with_context(|| {
             format!("no broker answers (on Kubernetes, use `kubectl mainstay`): cannot connect to {name} {address}")

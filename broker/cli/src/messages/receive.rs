@@ -10,7 +10,7 @@ use mainstay_proto::rocketmq::{
 };
 
 use super::{MessageRow, ensure_ok, resource, with_timeout};
-use crate::connect::{Messaging, Target, rpc_error};
+use crate::connect::{Messaging, TIMEOUT, Target, rpc_error};
 use crate::output::{Format, Rows, print};
 
 /// Maximum number of messages in one call.
@@ -148,7 +148,7 @@ async fn receive_from(
         long_polling_timeout: Some(poll.try_into()?),
         attempt_id: None,
     };
-    let request = with_timeout(request, poll + Duration::from_secs(3));
+    let request = with_timeout(request, poll + TIMEOUT);
     let mut stream = client.receive_message(request).await.map_err(|s| rpc_error(&s))?.into_inner();
     let mut messages = Vec::new();
     while let Some(part) = stream.message().await.map_err(|s| rpc_error(&s))? {
@@ -175,7 +175,7 @@ async fn acknowledge(client: &mut Messaging, receive: &Receive, messages: &[Mess
         topic: Some(resource(&receive.topic)),
         entries: entries.collect(),
     };
-    let request = with_timeout(request, Duration::from_secs(10));
+    let request = with_timeout(request, TIMEOUT);
     let response = client.ack_message(request).await.map_err(|s| rpc_error(&s))?.into_inner();
     response.entries.iter().try_for_each(|entry| ensure_ok(entry.status.as_ref()))
 }

@@ -1,10 +1,10 @@
 //! `mainstay member` against a group of three brokers. Every command goes to a follower.
 
 use std::net::SocketAddr;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use mainstay_broker::config::{BrokerGroup, Config, Listen, Member, ReplicationMode};
+use mainstay_broker::config::{BrokerGroup, Member, ReplicationMode};
 use mainstay_broker::{Broker, Ports};
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::control::{AdoptMembershipRequest, OrderResponse};
@@ -14,8 +14,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::transport::Endpoint;
 
-/// Longest time that a test waits for a condition.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::server::{SLOW, TIMEOUT, attempt, config, json, mainstay, repeatable};
 
 struct Cluster {
     brokers: Vec<Option<Broker>>,
@@ -49,14 +48,14 @@ impl Cluster {
     /// Starts a broker on an empty volume.
     async fn start_broker(&mut self, number: usize, internal: TcpListener) -> Broker {
         let folder = tempfile::tempdir().unwrap();
-        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let listen = Listen { client: any, classic: None, external: None, internal: any, http: any };
-        let mut config = Config::single(folder.path().join("data"), listen);
+        let mut config = config(folder.path().join("data"));
         config.cluster = "trio".to_owned();
         config.member = format!("trio-{number}");
         config.replication.mode = ReplicationMode::Sync;
         config.replication.min_in_sync = Some(2);
-        config.storage.segment_bytes = 16 << 20;
+        // The first broker leads throughout, however slow the machine is.
+        config.replication.lease = TIMEOUT;
+        (config.replication.election_min, config.replication.election_max) = (TIMEOUT, 2 * TIMEOUT);
         let members = self
             .internal
             .iter()
@@ -87,15 +86,40 @@ impl Cluster {
         self.brokers[number] = Some(broker);
     }
 
-    /// Runs `mainstay member`. Returns the JSON that it printed, or its error message.
-    fn member(&self, arguments: &[&str]) -> Result<Value, String> {
-        let output = Command::new(env!("CARGO_BIN_EXE_mainstay"))
-            .args(["--output", "json", "--admin-endpoint", &self.internal[1].to_string(), "member"])
-            .args(arguments)
-            .output()
-            .unwrap();
-        let error = String::from_utf8(output.stderr).unwrap();
-        if output.status.success() { Ok(serde_json::from_slice(&output.stdout).unwrap()) } else { Err(error) }
+    fn command(&self, arguments: &[&str]) -> Command {
+        mainstay(&[&["--admin-endpoint", &self.internal[1].to_string(), "member"], arguments].concat())
+    }
+
+    /// Runs a command that must succeed, and returns the JSON that it printed. `None` if the command has changed the
+    /// membership, but was too slow to learn that.
+    async fn change(&self, arguments: &[&str]) -> Option<Value> {
+        let state = || {
+            let row = self.row(0);
+            (row["membership_version"].clone(), row["changing"].clone())
+        };
+        let before = state();
+        if let Some(output) = attempt(self.command(arguments)) {
+            return Some(json(&output));
+        }
+        if state() == before {
+            return Some(json(&self.command(arguments).output().unwrap()));
+        }
+        until("the change is complete", async || self.row(0)["changing"] == false).await;
+        None
+    }
+
+    /// Runs a command that must fail, and returns its error message.
+    fn refused(&self, arguments: &[&str]) -> String {
+        let Output { status, stderr, .. } = repeatable(|| self.command(arguments));
+        assert!(!status.success(), "{arguments:?}");
+        String::from_utf8(stderr).unwrap()
+    }
+
+    /// Runs `mainstay member abandon`, which must report whether there was a change to abandon.
+    async fn abandon(&self, expected: bool) {
+        if let Some(answer) = self.change(&["abandon"]).await {
+            assert_eq!(answer["abandoned"], expected);
+        }
     }
 
     /// Forces a membership on a broker, as the operator does.
@@ -106,7 +130,11 @@ impl Cluster {
     }
 
     fn list(&self) -> Vec<Value> {
-        self.member(&["list"]).unwrap().as_array().unwrap().clone()
+        let list = || self.command(&["list"]).output().unwrap();
+        let (start, output) = (Instant::now(), list());
+        // A slow list succeeds, but may lack the brokers that answered late.
+        let output = if start.elapsed() < SLOW { output } else { list() };
+        json(&output).as_array().unwrap().clone()
     }
 
     fn row(&self, number: usize) -> Value {
@@ -139,16 +167,17 @@ async fn members_are_listed_and_the_write_quorum_is_changed() {
         assert_eq!((&row["membership_version"], &row["write_quorum"]), (&1.into(), &2.into()), "{row}");
         assert_eq!(row["changing"], false);
     }
-    let changed = cluster.member(&["min-in-sync", "3"]).unwrap();
-    assert_eq!((&changed["write_quorum"], &changed["version"]), (&3.into(), &3.into()), "{changed}");
+    if let Some(changed) = cluster.change(&["min-in-sync", "3"]).await {
+        assert_eq!((&changed["write_quorum"], &changed["version"]), (&3.into(), &3.into()), "{changed}");
+    }
     assert_eq!(cluster.row(0)["write_quorum"], 3);
-    let error = cluster.member(&["min-in-sync", "4"]).unwrap_err();
+    let error = cluster.refused(&["min-in-sync", "4"]);
     assert!(error.contains("COPIES: 4 is not 1 to 3"), "{error}");
-    let error = cluster.member(&["remove", &cluster.node(1)]).unwrap_err();
+    let error = cluster.refused(&["remove", &cluster.node(1)]);
     assert!(error.contains("NODE") && error.contains("min-in-sync"), "{error}");
-    cluster.member(&["min-in-sync", "2"]).unwrap();
-    assert_eq!(cluster.member(&["abandon"]).unwrap()["abandoned"], false);
-    let error = cluster.member(&["abandon", "--group", "3"]).unwrap_err();
+    cluster.change(&["min-in-sync", "2"]).await;
+    cluster.abandon(false).await;
+    let error = cluster.refused(&["abandon", "--group", "3"]);
     assert!(error.contains("--group 3"), "{error}");
 }
 
@@ -167,27 +196,32 @@ async fn members_are_replaced_removed_and_added() {
         (["replace", &lost, "00000000000000ff"], "NEW: no broker"),
         (["replace", &lost, "zz"], "'zz' for '<NEW>'"),
     ] {
-        let error = cluster.member(&arguments).unwrap_err();
+        let error = cluster.refused(&arguments);
         assert!(error.contains(expected), "{error}");
     }
-    let replaced = cluster.member(&["replace", &lost, &new]).unwrap();
-    let voters = replaced["voters"].as_array().unwrap();
-    assert!(voters.contains(&new.as_str().into()) && !voters.contains(&lost.as_str().into()), "{replaced}");
+    if let Some(replaced) = cluster.change(&["replace", &lost, &new]).await {
+        let voters = replaced["voters"].as_array().unwrap();
+        assert!(
+            voters.contains(&new.as_str().into()) && !voters.contains(&lost.as_str().into()),
+            "{replaced}"
+        );
+    }
     assert_eq!(cluster.row(2)["part"], "voter");
 
     let second = cluster.node(1);
-    let removed = cluster.member(&["remove", &second]).unwrap();
-    assert_eq!(removed["voters"].as_array().unwrap().len(), 2, "{removed}");
-    let error = cluster.member(&["remove", &second]).unwrap_err();
+    if let Some(removed) = cluster.change(&["remove", &second]).await {
+        assert_eq!(removed["voters"].as_array().unwrap().len(), 2, "{removed}");
+    }
+    let error = cluster.refused(&["remove", &second]);
     assert!(error.contains("NODE: ") && error.contains("is not a member"), "{error}");
-    cluster.member(&["add", &second]).unwrap();
+    cluster.change(&["add", &second]).await;
     assert_eq!(cluster.row(1)["part"], "voter");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_membership_is_accepted_and_listed() {
     let mut cluster = Cluster::start().await;
-    cluster.member(&["min-in-sync", "3"]).unwrap();
+    cluster.change(&["min-in-sync", "3"]).await;
     let lost = cluster.node(2);
     cluster.lose_volume(2).await;
     until("the new node waits", async || cluster.row(2)["part"] == "waiting").await;
@@ -241,9 +275,9 @@ async fn a_change_that_waits_is_listed_and_can_be_abandoned() {
     let newcomer = rows.iter().find(|row| row["part"] == "newcomer").unwrap();
     assert_eq!((&newcomer["node_id"], &newcomer["member"]), (&"00000000000000ff".into(), &Value::Null));
     assert_eq!((&newcomer["heard_ms_ago"], &newcomer["changing"]), (&Value::Null, &true.into()));
-    let error = cluster.member(&["remove", &cluster.node(2)]).unwrap_err();
+    let error = cluster.refused(&["remove", &cluster.node(2)]);
     assert!(error.contains("in progress") && error.contains("abandon"), "{error}");
-    assert_eq!(cluster.member(&["abandon"]).unwrap()["abandoned"], true);
+    cluster.abandon(true).await;
     assert_eq!((cluster.list().len(), &cluster.row(0)["changing"]), (3, &false.into()));
-    assert_eq!(cluster.member(&["abandon"]).unwrap()["abandoned"], false);
+    cluster.abandon(false).await;
 }

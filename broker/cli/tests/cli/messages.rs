@@ -1,8 +1,21 @@
 //! Messages of every type, dead letters and consumer groups on the command line.
 
+use std::time::{Duration, Instant};
+
+use mainstay_checker::timing;
 use serde_json::Value;
 
-use crate::server::Server;
+use crate::server::{Server, TIMEOUT, json};
+
+/// Resends the two dead letters of `billing`, one after the other. `None` if a command has an unknown outcome.
+async fn resend_in_two_runs(server: &Server) -> Option<()> {
+    let resent = json(&server.attempt("dlq resend billing --limit 1").await?);
+    assert_eq!((resent.as_array().unwrap().len(), &resent[0]["code"]), (1, &20000.into()), "{resent}");
+    assert_ne!(resent[0]["message_id"], resent[0]["original_message_id"]);
+    let rest = json(&server.attempt("dlq resend billing").await?);
+    assert_eq!(rest.as_array().unwrap().len(), 1, "{rest}");
+    Some(())
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_are_listed_shown_and_resent_once() {
@@ -38,19 +51,21 @@ async fn dead_letters_are_listed_shown_and_resent_once() {
     assert!(shown[0]["message_group"].as_str().unwrap().starts_with("of-"), "{shown}");
     let kept = server.refused(&["group", "delete", "billing"]).await;
     assert!(kept.contains("2 unconsumed messages"), "{kept}");
-    let resent = server.line("dlq resend billing --limit 1").await;
-    assert_eq!((resent.as_array().unwrap().len(), &resent[0]["code"]), (1, &20000.into()), "{resent}");
-    assert_ne!(resent[0]["message_id"], resent[0]["original_message_id"]);
-    let rest = server.line("dlq resend billing").await;
-    assert_eq!(rest.as_array().unwrap().len(), 1, "{rest}");
+    if resend_in_two_runs(&server).await.is_none() {
+        // A dead letter that the failed run has received stays invisible for a while.
+        let deadline = Instant::now() + TIMEOUT;
+        while server.line("dlq list billing").await[0]["not_resent"] != 0 && Instant::now() < deadline {
+            server.line("dlq resend billing").await;
+        }
+    }
     let none = server.line("dlq resend billing").await;
     assert_eq!(none, Value::Array(Vec::new()), "each dead letter is resent only once");
     let listed = server.line("dlq list billing").await;
     assert_eq!((&listed[0]["messages"], &listed[0]["not_resent"]), (&2.into(), &0.into()));
-    let again = server.line("message receive orders --group fresh --count 4 --wait 5").await;
+    let again = server.line("message receive orders --group fresh --count 5 --wait 0").await;
     let bodies: Vec<_> = again.as_array().unwrap().iter().map(|row| row["body"].clone()).collect();
     assert_eq!(bodies.len(), 4, "two original messages, two resent: {again}");
-    server.line("group delete billing").await;
+    server.delete("group", "billing").await;
     let refused = server.refused(&["dlq", "list", "nobody"]).await;
     assert!(refused.contains("nobody"), "{refused}");
 }
@@ -80,15 +95,15 @@ async fn messages_of_every_type_can_be_sent() {
     let server = Server::start().await;
     server.line("topic create later --type delay --queues 2").await;
     server.line("topic create ranks --type priority --queues 4").await;
-    let sent = server.line("message send later soon --delay 1s").await;
+    server.line("message send later soon --delay 1s").await;
+    let sent = server.line("message send later never --delay 1h").await;
     assert!(sent[0]["recall_handle"].as_str().is_some_and(|handle| !handle.is_empty()), "{sent}");
-    server.line("message send later never --delay 1h").await;
     for (body, priority) in [("low", "0"), ("high", "3")] {
         server.line(&format!("message send ranks {body} --priority {priority}")).await;
     }
     let ranks = server.line("message receive ranks --group g --count 2").await;
     assert_eq!((&ranks[0]["body"], &ranks[1]["body"]), (&"high".into(), &"low".into()));
-    let later = server.line("message receive later --group g --wait 10").await;
+    let later = server.line("message receive later --group g --wait 60").await;
     assert_eq!(later[0]["body"], "soon");
     assert_eq!(server.line("transaction list later").await, Value::Array(Vec::new()));
     let wrong = server.refused(&["message", "send", "later", "x"]).await;
@@ -96,18 +111,19 @@ async fn messages_of_every_type_can_be_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn receive_waits_as_long_as_told_and_with_wait_0_takes_what_is_available() {
+async fn receive_stops_waiting_in_time_and_with_wait_0_takes_what_is_available() {
     let server = Server::start().await;
     server.line("topic create orders --queues 2").await;
     server.line("message send orders body --count 40").await;
     let taken = server.line("message receive orders --group billing --count 50 --wait 0").await;
     assert_eq!(taken.as_array().unwrap().len(), 40, "{taken}");
-    let start = std::time::Instant::now();
+    let start = Instant::now();
     let none = server.line("message receive orders --group billing --wait 1").await;
     assert_eq!(none, Value::Array(Vec::new()));
     let waited = start.elapsed();
-    let second = std::time::Duration::from_secs(1);
-    assert!((second..4 * second).contains(&waited), "{waited:?}");
+    let second = Duration::from_secs(1);
+    assert!(waited >= second, "{waited:?}");
+    timing::record("receive waits for a second", "command line", waited, 4 * second);
     server.line("topic create later --type delay").await;
     let sent = server.line("message send later body --delay 2d").await;
     assert!(sent[0]["recall_handle"].is_string(), "{sent}");

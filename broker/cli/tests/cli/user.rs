@@ -6,12 +6,25 @@ use std::process::Output;
 use mainstay_broker::config::{Administrator, Auth};
 use mainstay_messaging::{UserName, UserSecret};
 
-use crate::server::Server;
+use crate::server::{Server, json};
 
 async fn start() -> Server {
     let (name, secret) = (UserName::new("admin").unwrap(), UserSecret::new("admin-secret").unwrap());
     let auth = Auth { admin: Some(Administrator { name, secret }.into()), ..Auth::default() };
     Server::start_with(|config| config.auth = Some(auth)).await
+}
+
+/// Creates a user with a generated secret, and returns the secret. `options` begins with a space, if there are any.
+async fn create(server: &Server, user: &str, options: &str) -> String {
+    let line = format!("user create {user}{options}");
+    let created = if let Some(output) = server.attempt(&line).await {
+        json(&output)
+    } else {
+        // The user may exist now, with a secret that was not printed.
+        server.run(&["user", "delete", user]).await;
+        server.line(&line).await
+    };
+    created["secret_key"].as_str().unwrap().to_owned()
 }
 
 /// Sends a message to topic `orders-eu` as this user.
@@ -25,8 +38,7 @@ async fn send(server: &Server, user: &str, key: &Path) -> Output {
 async fn users_are_created_used_changed_and_deleted() {
     let server = start().await;
     server.ok(&["topic", "create", "orders-eu", "--queues", "1"]).await;
-    let created = server.ok(&["user", "create", "shop", "--allow", "publish:topic:orders-*"]).await;
-    let secret = created["secret_key"].as_str().unwrap().to_owned();
+    let secret = create(&server, "shop", " --allow publish:topic:orders-*").await;
     assert_eq!(secret.len(), 32);
     let key = server.file("shop.key", format!("{secret}\n"));
 
@@ -56,7 +68,7 @@ async fn users_are_created_used_changed_and_deleted() {
     for shown in [&described, &listed] {
         assert!(!shown.to_string().contains("a-secret-of-my-own"), "{shown}");
     }
-    server.ok(&["user", "delete", "root"]).await;
+    server.delete("user", "root").await;
     assert!(!send(&server, "root", &own).await.status.success());
 }
 
@@ -80,7 +92,7 @@ async fn invalid_users_are_refused_with_a_reason() {
         let text = server.refused(arguments).await;
         assert!(text.contains(words), "{arguments:?}: {text}");
     }
-    server.ok(&["user", "create", "ann"]).await;
+    create(&server, "ann", "").await;
     let text = server.refused(&["user", "create", "ann"]).await;
     assert!(text.contains("exists with another secret"), "{text}");
 }

@@ -3,16 +3,13 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use mainstay_broker::config::Config;
 use mainstay_proto::rocketmq::{Code, TelemetryCommand};
 
 use crate::client::{Client, code, message};
 use crate::server;
-
-/// Maximum time for every wait in a test.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::support::{TIMEOUT, until};
 
 /// Replaces both files with one rename, as Kubernetes does for a mounted Secret.
 fn put(folder: &Path, version: &str, name: &str, secret: &str) {
@@ -41,11 +38,8 @@ async fn answer(client: &Client) -> Code {
 }
 
 async fn until_accepted(client: &Client) {
-    let deadline = Instant::now() + TIMEOUT;
-    while answer(client).await != Code::Ok {
-        assert!(Instant::now() < deadline, "the new credentials are not accepted");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the new credentials are accepted", async || (answer(client).await == Code::Ok).then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

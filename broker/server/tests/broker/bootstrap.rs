@@ -1,16 +1,19 @@
 //! How a group starts for the first time, and which nodes do not join it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mainstay_broker::host::Role;
 use mainstay_proto::control::StatusRequest;
 use mainstay_storage::MemFileSystem;
 
-use crate::support::{Group, Plan, SECRET, bodies, control, prepare_topic, send, until};
+use crate::support::{Group, Plan, SECRET, TIMEOUT, bodies, control, prepare_topic, send, until};
+
+/// How long a follower stays ready without a leader.
+const FAILOVER_GRACE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_starts_when_all_members_are_connected() {
-    let mut group = Group::prepare(Plan::raft()).await;
+    let mut group = Group::prepare(Plan::failover()).await;
     group.start_node(0).await;
     group.start_node(1).await;
     until("it reports the missing member", async || {
@@ -22,8 +25,7 @@ async fn a_group_starts_when_all_members_are_connected() {
     let status = group.control(0).await.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.role(), mainstay_proto::control::Role::Bootstrapping);
     group.start_node(2).await;
-    group.leader().await;
-    let members = group.status(0).await.consensus.unwrap().membership;
+    let members = group.status(group.leader().await).await.consensus.unwrap().membership;
     for index in 0..3 {
         assert!(members.contains(group.view(index).node));
     }
@@ -64,8 +66,7 @@ async fn the_internal_port_requires_the_secret() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_show_whether_calls_can_be_answered() {
-    let mut group = Group::start(Plan::raft()).await;
-    group.leader().await;
+    let mut group = Group::start(Plan::failover()).await;
     for index in 0..3 {
         until("every broker is ready", async || {
             (probe(&group, index, "/readyz").await.0 == 200).then_some(())
@@ -73,18 +74,20 @@ async fn probes_show_whether_calls_can_be_answered() {
         .await;
         assert_eq!(probe(&group, index, "/livez").await.0, 200);
     }
-    let leader = group.leader().await;
-    let (code, text) = probe(&group, leader, "/metrics").await;
-    assert_eq!(code, 200);
-    for name in [
+    let expected = [
+        "200 OK",
         "mainstay_group_leader 1",
         "mainstay_log_syncs_total",
         "mainstay_group_follower_lag_batches{node=",
         "mainstay_client_connections 0",
         "mainstay_replica_connections 2",
-    ] {
-        assert!(text.contains(name), "{name} in\n{text}");
-    }
+    ];
+    let leader = until(&format!("the leader's metrics show {expected:?}"), async || {
+        let leader = group.leader().await;
+        let (_, text) = probe(&group, leader, "/metrics").await;
+        expected.iter().all(|name| text.contains(name)).then_some(leader)
+    })
+    .await;
     for index in 0..3 {
         if index != leader {
             group.kill(index);
@@ -104,11 +107,12 @@ async fn a_follower_stays_ready_for_the_time_of_a_failover() {
     let wait_for = async |group: &Group, what, path, expected: &str| {
         until(what, async || probe(group, follower, path).await.1.contains(expected).then_some(())).await;
     };
+    let start = Instant::now();
     wait_for(&group, "it is ready", "/readyz", "200 OK").await;
     (0..3).filter(|index| *index != follower).for_each(|index| group.kill(index));
     wait_for(&group, "it has lost the others", "/metrics", "mainstay_replica_connections 0").await;
-    assert_eq!(probe(&group, follower, "/readyz").await.0, 200);
     wait_for(&group, "it gives up", "/readyz", "503 Service").await;
+    assert!(start.elapsed() >= FAILOVER_GRACE, "{:?}", start.elapsed());
 }
 
 /// Sends an HTTP request. Returns the status code and the response.
@@ -119,7 +123,7 @@ async fn probe(group: &Group, index: usize, path: &str) -> (u16, String) {
     let request = format!("GET {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(10), stream.read_to_string(&mut text));
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut text));
     read.await.unwrap().unwrap();
     (text[9..12].parse().unwrap(), text)
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use mainstay_broker::config::TlsFiles;
@@ -16,9 +15,7 @@ use tower::service_fn;
 
 use crate::client::{Client, message};
 use crate::server;
-
-/// Maximum time for every wait in a test.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::support::until;
 
 /// Writes a new certificate and key, and returns the certificate.
 fn replace(folder: &Path) -> CertificateDer<'static> {
@@ -53,14 +50,6 @@ async fn client_on(stream: TlsStream<TcpStream>) -> Client {
     Client::over(channel.await.unwrap())
 }
 
-async fn until_served(port: u16, certificate: &CertificateDer<'static>) {
-    let deadline = Instant::now() + TIMEOUT;
-    while let Err(error) = connect(port, certificate).await {
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_certificate_is_served_without_a_restart() {
     let folder = tempfile::tempdir().unwrap();
@@ -73,7 +62,7 @@ async fn a_new_certificate_is_served_without_a_restart() {
     client.send_ok(vec![message("t", "with the first", "x")]).await;
 
     let second = replace(folder.path());
-    until_served(port, &second).await;
+    until("the second certificate is served", async || connect(port, &second).await.ok()).await;
     assert!(connect(port, &first).await.is_err(), "the first certificate is no longer used");
     client.send_ok(vec![message("t", "on the old connection", "x")]).await;
     server.stop().await;

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_broker::host::{ProposeError, Role};
+use mainstay_checker::timing;
 use mainstay_messaging::{Command, Publish};
 use mainstay_storage::{FileSystem, MemFileSystem, Operation, Unsynced};
 
-use crate::support;
-use crate::support::{Group, Plan, Stall, bodies, prepare_topic, publish, send, soon, until};
+use crate::support::{
+    Group, Plan, SHORT_LEASE, Stall, TIMEOUT, bodies, prepare_topic, publish, send, soon, until,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_fdatasync_stops_the_broker_and_acknowledges_nothing() {
@@ -21,7 +23,7 @@ async fn a_failed_fdatasync_stops_the_broker_and_acknowledges_nothing() {
     let answer = group.handle(0).propose(publish("orders", "lost"), soon()).await;
     let Err(error @ ProposeError::Fenced(_)) = answer else { panic!("{answer:?}") };
     assert!(error.to_string().contains("outcome unknown"), "{error}");
-    let reason = group.nodes[0].broker.as_ref().unwrap().failed().await.to_string();
+    let reason = group.failure(0).await;
     assert!(reason.contains("the log failed") && reason.contains(".seg"), "{reason}");
     assert_eq!(group.view(0).role, Role::Fenced);
     let answer = group.handle(0).propose(publish("orders", "later"), soon()).await;
@@ -79,8 +81,7 @@ async fn a_hanging_disk_is_distinguished_from_slow_replicas() {
     let plan = Plan { flush: "type = \"sync\"\ntimeout = \"300ms\"", ..Plan::single() };
     let mut group = Group::prepare(plan).await;
     group.start_stalling(0, &stall).await;
-    group.leader().await;
-    prepare_topic(&group.handle(0)).await;
+    group.prepare_topic().await;
     stall.set(true);
     let answer = group.handle(0).propose(publish("orders", "slow"), soon()).await;
     assert!(matches!(answer, Err(ProposeError::FlushTimeout)), "{answer:?}");
@@ -91,7 +92,7 @@ async fn a_hanging_disk_is_distinguished_from_slow_replicas() {
         assert!(is_expected, "{answer:?}");
     }
     stall.set(false);
-    send(&group.handle(0), "fast").await;
+    group.send("fast").await;
     let held = bodies(&group.handle(0)).await;
     assert_eq!(held.first().map(String::as_str), Some("slow"), "delayed, not lost");
     assert_eq!(held.last().map(String::as_str), Some("fast"));
@@ -103,9 +104,8 @@ async fn full_batches_wait_for_a_hanging_disk_up_to_a_bound_in_bytes() {
     let plan = Plan { flush: "type = \"sync\"\ntimeout = \"1s\"", ..Plan::single() };
     let mut group = Group::prepare(plan).await;
     group.start_stalling(0, &stall).await;
-    group.leader().await;
+    group.prepare_topic().await;
     let handle = group.handle(0);
-    prepare_topic(&handle).await;
     stall.set(true);
     let first = handle.propose(publish("orders", "first"), soon()).await;
     assert!(matches!(first, Err(ProposeError::FlushTimeout)), "{first:?}");
@@ -128,58 +128,44 @@ async fn slow_replicas_are_distinguished_from_a_hanging_disk() {
     for index in 1..3 {
         group.start_stalling(index, &stall).await;
     }
-    let leader = group.leader().await;
-    if leader != 0 {
-        let to = group.view(0).node;
-        until("node 0 leads", async || {
-            let leader = group.leader().await;
-            if leader != 0 {
-                let _ = group.handle(leader).step_down(Some(to)).await;
-            }
-            (leader == 0).then_some(())
-        })
-        .await;
-    }
-    prepare_topic(&group.handle(0)).await;
+    group.lead(0).await;
+    group.prepare_topic().await;
     stall.set(true);
     let answer = group.handle(0).propose(publish("orders", "slow"), soon()).await;
     assert!(matches!(answer, Err(ProposeError::ReplicaTimeout)), "{answer:?}");
     stall.set(false);
-    send(&group.handle(0), "fast").await;
+    group.send("fast").await;
     assert_eq!(bodies(&group.handle(0)).await, ["slow", "fast"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_hanging_disk_transfers_leadership() {
-    for replication in ["mode = \"raft\"", "mode = \"sync\"\nmin_in_sync = 2"] {
+async fn a_leader_with_a_hanging_disk_transfers_leadership_in_time() {
+    let run = async |event, replication| {
         let stall = Stall::default();
-        let mut group = Group::prepare(Plan { replication, ..Plan::raft() }).await;
+        let mut group = Group::prepare(Plan { replication, ..Plan::failover() }).await;
         group.start_stalling(0, &stall).await;
         for index in 1..3 {
             group.start_node(index).await;
         }
-        let first = group.handle(0).clone();
-        until("node 0 leads", async || {
-            // In mode Sync, a replica campaigns only on an order of the operator.
-            let _ = first.campaign(1, first.clock_now().plus(support::TIMEOUT)).await;
-            if let Some(other) = (1..3).find(|index| group.view(*index).is_leader()) {
-                let _ = group.handle(other).step_down(Some(group.view(0).node)).await;
-            }
-            group.view(0).is_leader().then_some(())
-        })
-        .await;
-        prepare_topic(&group.handle(0)).await;
+        group.lead(0).await;
+        group.prepare_topic().await;
+        // A slow machine may have caused an election meanwhile.
+        group.lead(0).await;
         stall.set(true);
-        let hung = Instant::now();
-        let _ = group.handle(0).propose(publish("orders", "slow"), soon()).await;
+        let (hung, first) = (Instant::now(), group.handle(0));
+        tokio::spawn(async move { first.propose(publish("orders", "slow"), soon()).await });
         until("another replica accepts messages", async || {
             let leader = (1..3).find(|index| group.view(*index).is_leader())?;
             group.handle(leader).propose(publish("orders", "fast"), soon()).await.ok()
         })
         .await;
-        assert!(hung.elapsed() < Duration::from_secs(15), "{:?}", hung.elapsed());
+        timing::record(event, "time until another acknowledges", hung.elapsed(), Duration::from_secs(15));
         stall.set(false);
-    }
+    };
+    tokio::join!(
+        run("leader's disk hangs, raft", "mode = \"raft\""),
+        run("leader's disk hangs, sync", "mode = \"sync\"\nmin_in_sync = 2"),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -198,7 +184,7 @@ async fn a_vote_survives_a_power_cut_although_its_epoch_is_not_in_the_log() {
     stall.set(true);
     until("the replica has voted", async || {
         // The first vote request may be lost, because connections may still be opening.
-        let _ = group.handle(0).campaign(7, group.handle(0).clock_now().plus(support::TIMEOUT)).await;
+        let _ = group.handle(0).campaign(7, group.handle(0).clock_now().plus(TIMEOUT)).await;
         (group.status(1).await.consensus?.voted_epoch.number == 7).then_some(())
     })
     .await;
@@ -211,24 +197,16 @@ async fn a_vote_survives_a_power_cut_although_its_epoch_is_not_in_the_log() {
     let after = until("it has started", async || group.status(1).await.consensus).await;
     assert_eq!(after.last.epoch.number, 0, "its log has no entry of the epoch");
     assert_eq!(after.voted_epoch.number, 7);
-    let stale = group.handle(1).campaign(7, group.handle(1).clock_now().plus(support::TIMEOUT)).await;
+    let stale = group.handle(1).campaign(7, group.handle(1).clock_now().plus(TIMEOUT)).await;
     assert!(stale.is_err(), "it does not vote twice");
 }
 
 /// Starts three replicas that flush once an hour. Only the first one, which leads, and the second one have the message
-/// `kept`. Then `lose` damages the second one, which restarts, and the first one is killed.
+/// `kept`. Then `lose` damages the second one, which restarts, and the first one is killed. From then on, elections
+/// start quickly.
 async fn group_after_data_loss(lose: impl FnOnce(&mut Group)) -> Group {
     let plan = Plan { flush: "type = \"async\"\ninterval = \"1h\"", ..Plan::raft() };
     let mut group = Group::start(plan).await;
-    let first = group.view(0).node;
-    until("node 0 leads", async || {
-        let leader = group.leader().await;
-        if leader != 0 {
-            let _ = group.handle(leader).step_down(Some(first)).await;
-        }
-        (leader == 0).then_some(())
-    })
-    .await;
     prepare_topic(&group.handle(0)).await;
     until("the third replica has the topic", async || group.handle(2).metadata().topic("orders").map(drop))
         .await;
@@ -236,7 +214,10 @@ async fn group_after_data_loss(lose: impl FnOnce(&mut Group)) -> Group {
     send(&group.handle(0), "kept").await;
     lose(&mut group);
     group.kill(0);
+    group.kill(2);
+    group.plan = group.plan.clone().with_lease(SHORT_LEASE);
     group.start_node(1).await;
+    group.start_node(2).await;
     group.network.heal(2);
     group
 }
@@ -252,15 +233,9 @@ async fn a_replica_that_may_have_lost_entries_does_not_vote_until_it_has_caught_
     let mut group = group_after_data_loss(lose_power).await;
     let integrity = group.status(1).await.consensus.unwrap().integrity;
     assert_eq!((integrity.losses, integrity.caught_up), (1, false));
-    // The two running replicas are a majority. This is longer than any election takes.
-    let late = Instant::now() + Duration::from_secs(4);
-    while Instant::now() < late {
-        assert!(!group.view(1).is_leader() && !group.view(2).is_leader(), "neither of them has the message");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    group.assert_no_election("the two running replicas are a majority, but neither has the message").await;
     group.start_node(0).await;
-    let leader = group.leader().await;
-    assert_eq!(bodies(&group.handle(leader)).await, ["kept"]);
+    assert_eq!(group.bodies().await, ["kept"]);
     until("it has caught up", async || group.status(1).await.consensus?.integrity.caught_up.then_some(()))
         .await;
     group.kill(1);
@@ -281,8 +256,7 @@ async fn an_administrator_accepts_one_data_loss_and_no_later_one() {
         let integrity = until("it is back", async || Some(group.status(1).await.consensus?.integrity)).await;
         assert_eq!(integrity.caught_up, votes, "the log ends at {last}, and {accepted} was accepted");
     }
-    let leader = group.leader().await;
-    assert_eq!(bodies(&group.handle(leader)).await, [""; 0], "only the lost replica had the message");
+    assert_eq!(group.bodies().await, [""; 0], "only the lost replica had the message");
     group.kill(2);
     lose_power(&mut group);
     group.start_node(1).await;
@@ -303,9 +277,8 @@ async fn a_replica_that_lost_its_log_does_not_vote_until_it_has_caught_up() {
     let integrity = group.status(1).await.consensus.unwrap().integrity;
     assert_eq!((integrity.losses, integrity.caught_up), (1, false));
     group.start_node(0).await;
-    let leader = group.leader().await;
     until("it has caught up", async || {
-        (bodies(&group.handle(1)).await == bodies(&group.handle(leader)).await
+        (bodies(&group.handle(1)).await == group.bodies().await
             && group.status(1).await.consensus?.integrity.caught_up)
             .then_some(())
     })

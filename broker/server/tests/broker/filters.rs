@@ -11,7 +11,7 @@ use mainstay_messaging::{
     Receive, TopicName,
 };
 
-use crate::support::{Group, Plan, bodies_of, prepare_topic, publish, receive, soon, until};
+use crate::support::{Group, Plan, TIMEOUT, bodies_of, prepare_topic, publish, receive, soon, until};
 
 /// A visibility timeout that does not end during a test.
 const INVISIBLE_MS: u64 = 600_000;
@@ -45,7 +45,7 @@ async fn filter_results_are_replicated_and_used_by_the_next_leader() {
     let handle = group.handle(leader);
     prepare_topic(&handle).await;
     send_numbers(&handle, 0..100).await;
-    let first = take(&handle, "n >= 90", Duration::from_secs(15)).await;
+    let first = take(&handle, "n >= 90", TIMEOUT).await;
     let bodies = bodies_of(&handle, &first).await;
     assert_eq!(bodies, (90..100).map(|n| n.to_string()).collect::<Vec<_>>());
     let there = progress(&handle).await;
@@ -57,9 +57,10 @@ async fn filter_results_are_replicated_and_used_by_the_next_leader() {
         .await;
     }
 
+    let next = (leader + 1) % 3;
+    group.lead(next).await;
     group.kill(leader);
-    let leader = group.leader().await;
-    let handle = group.handle(leader);
+    let handle = group.handle(next);
     let ack = |handle| {
         let (group, topic) = (GroupName::new("readers").unwrap(), TopicName::new("orders").unwrap());
         Command::Ack(Ack { group, topic, handles: vec![handle], by: String::new() })
@@ -73,7 +74,7 @@ async fn filter_results_are_replicated_and_used_by_the_next_leader() {
         "filtered messages are settled"
     );
     send_numbers(&handle, 100..110).await;
-    let second = take(&handle, "n = 105", Duration::from_secs(15)).await;
+    let second = take(&handle, "n = 105", TIMEOUT).await;
     assert_eq!(bodies_of(&handle, &second).await, ["105"]);
 }
 
@@ -91,7 +92,7 @@ async fn filter_results_survive_a_restart() {
     let handle = group.handle(group.leader().await);
     assert_eq!(progress(&handle).await, there);
     send_numbers(&handle, 50..51).await;
-    assert_eq!(bodies_of(&handle, &take(&handle, "n = 50", Duration::from_secs(15)).await).await, ["50"]);
+    assert_eq!(bodies_of(&handle, &take(&handle, "n = 50", TIMEOUT).await).await, ["50"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +103,7 @@ async fn a_waiting_poll_writes_nothing_to_the_log() {
     send_numbers(&handle, 0..40).await;
     let poll = tokio::spawn({
         let handle = handle.clone();
-        async move { take(&handle, "n = 1000", Duration::from_secs(15)).await }
+        async move { take(&handle, "n = 1000", TIMEOUT).await }
     });
     let settled = async |end: u64| {
         until("all messages are evaluated", async || {
@@ -138,7 +139,7 @@ async fn a_cancelled_poll_leaves_no_message_invisible() {
             handle.query(|_| ()).await.unwrap();
         }
         drop(cancelled);
-        let found = take(&handle, "TRUE", Duration::from_secs(15)).await;
+        let found = take(&handle, "TRUE", TIMEOUT).await;
         assert_eq!(bodies_of(&handle, &found).await, [round.to_string()]);
     }
 }

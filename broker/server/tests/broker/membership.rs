@@ -7,7 +7,7 @@ use mainstay_proto::replication::HelloRequest;
 use mainstay_record::{BatchKind, NodeId};
 use mainstay_storage::MemFileSystem;
 
-use crate::support::{Group, Plan, TIMEOUT, bodies, lead, prepare_topic, send, until};
+use crate::support::{Group, Plan, SHORT_LEASE, bodies, until};
 
 const SYNC: &str = "mode = \"sync\"\nmin_in_sync = 2";
 
@@ -15,24 +15,25 @@ pub(crate) async fn consensus(group: &Group, node: usize) -> View {
     until("it has joined", async || group.status(node).await.consensus).await
 }
 
-/// Waits until the membership consists of exactly these nodes, and no change is in progress.
-pub(crate) async fn until_members_are(group: &Group, nodes: &[usize]) {
+/// Whether all these nodes know that they are the members, in a mode that `is_wanted`, and no change is in progress.
+pub(crate) async fn are_members(group: &Group, nodes: &[usize], is_wanted: impl Fn(Mode) -> bool) -> bool {
     let mut wanted: Vec<NodeId> = nodes.iter().map(|node| group.view(*node).node).collect();
     wanted.sort_unstable();
-    until("the change is complete", async || {
-        let leader = group.leader().await;
-        let membership = consensus(group, leader).await.membership;
-        (!membership.is_joint() && membership.members() == wanted).then_some(())
-    })
-    .await;
+    for node in nodes {
+        let Some(View { membership, .. }) = group.status(*node).await.consensus else { return false };
+        if membership.is_joint() || membership.members() != wanted || !is_wanted(membership.mode()) {
+            return false;
+        }
+    }
+    true
 }
 
-/// Requests the change until the leader accepts it.
+/// Requests the change until it is complete, as the operator does: a new leader may know nothing of an earlier request.
 pub(crate) async fn change_members(group: &Group, mode: Mode, nodes: &[usize]) {
     let members: Vec<NodeId> = nodes.iter().map(|node| group.view(*node).node).collect();
-    until("the change is accepted", async || {
-        let leader = group.handle(group.leader().await);
-        leader.change_membership(mode, members.clone()).await.ok()
+    until("the change is complete", async || {
+        let _ = group.handle(group.leader().await).change_membership(mode, members.clone()).await;
+        are_members(group, nodes, |found| found == mode).await.then_some(())
     })
     .await;
 }
@@ -48,7 +49,7 @@ pub(crate) fn numbers(count: usize) -> Vec<String> {
 
 pub(crate) async fn send_numbers(group: &Group, numbers: std::ops::Range<usize>) {
     for number in numbers {
-        send(&group.handle(group.leader().await), &number.to_string()).await;
+        group.send(&number.to_string()).await;
     }
 }
 
@@ -62,10 +63,10 @@ pub(crate) async fn lose_volume(group: &mut Group, node: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_volume_is_replaced_and_the_new_replica_votes() {
-    let mut group = Group::start(Plan::raft()).await;
+    let mut group = Group::start(Plan::failover()).await;
     let leader = group.leader().await;
     let (lost, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    prepare_topic(&group.handle(leader)).await;
+    group.prepare_topic().await;
     send_numbers(&group, 0..20).await;
     lose_volume(&mut group, lost).await;
     assert_eq!(
@@ -75,7 +76,6 @@ async fn a_lost_volume_is_replaced_and_the_new_replica_votes() {
     );
     send_numbers(&group, 20..30).await;
     change_members(&group, Mode::Raft, &[0, 1, 2]).await;
-    until_members_are(&group, &[0, 1, 2]).await;
     until_has(&group, lost, &numbers(30)).await;
     // The remaining two are a quorum only if the new replica is a voter.
     group.kill(third);
@@ -99,11 +99,10 @@ async fn a_new_member_that_loses_its_log_does_not_vote() {
     let mut group = Group::start(Plan::raft()).await;
     let leader = group.leader().await;
     let (lost, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    prepare_topic(&group.handle(leader)).await;
+    group.prepare_topic().await;
     send_numbers(&group, 0..5).await;
     lose_volume(&mut group, lost).await;
     change_members(&group, Mode::Raft, &[0, 1, 2]).await;
-    until_members_are(&group, &[0, 1, 2]).await;
     group.kill(third);
     send_numbers(&group, 5..10).await;
     // It loses its log, with messages that only it and the leader have.
@@ -114,6 +113,7 @@ async fn a_new_member_that_loses_its_log_does_not_vote() {
         mainstay_storage::FileSystem::remove(&fs, &log.join(name)).unwrap();
     }
     group.kill(leader);
+    group.plan = Plan::failover();
     group.start_node(lost).await;
     group.start_node(third).await;
     until("it reports the data loss", async || {
@@ -121,14 +121,7 @@ async fn a_new_member_that_loses_its_log_does_not_vote() {
         (integrity.losses > 0 && !integrity.caught_up).then_some(())
     })
     .await;
-    let leader_found = async {
-        until("a leader serves", async || group.running().into_iter().find(|node| group.view(*node).serving))
-            .await
-    };
-    assert!(
-        tokio::time::timeout(TIMEOUT / 6, leader_found).await.is_err(),
-        "acknowledged messages may be missing"
-    );
+    group.assert_no_election("acknowledged messages may be missing").await;
     group.start_node(leader).await;
     group.leader().await;
     for node in 0..3 {
@@ -163,18 +156,13 @@ async fn a_learner_has_no_membership_again_after_the_change_that_added_it_was_tr
 #[tokio::test(flavor = "multi_thread")]
 async fn members_and_write_quorum_can_be_changed() {
     let mut group = Group::start(Plan { replication: SYNC, ..Plan::raft() }).await;
-    lead(&group, 0, 1).await;
-    prepare_topic(&group.handle(0)).await;
+    group.lead(0).await;
+    group.prepare_topic().await;
     send_numbers(&group, 0..5).await;
     change_members(&group, Mode::Sync { min_in_sync: 3 }, &[0, 1, 2]).await;
-    until("the write quorum is three", async || {
-        (consensus(&group, 0).await.membership.write_quorum() == 3).then_some(())
-    })
-    .await;
-    until_members_are(&group, &[0, 1, 2]).await;
+    assert_eq!(consensus(&group, 0).await.membership.write_quorum(), 3);
     send_numbers(&group, 5..10).await;
     change_members(&group, Mode::Sync { min_in_sync: 1 }, &[0, 1]).await;
-    until_members_are(&group, &[0, 1]).await;
     until("it has noticed its removal", async || (group.view(2).role == Role::Learner).then_some(())).await;
     send_numbers(&group, 10..15).await;
     group.kill(2);
@@ -183,7 +171,6 @@ async fn members_and_write_quorum_can_be_changed() {
     group.start_node(1).await;
     group.start_node(2).await;
     change_members(&group, Mode::Sync { min_in_sync: 2 }, &[0, 1, 2]).await;
-    until_members_are(&group, &[0, 1, 2]).await;
     group.kill(1);
     send_numbers(&group, 20..25).await;
     until_has(&group, 2, &numbers(25)).await;
@@ -192,7 +179,8 @@ async fn members_and_write_quorum_can_be_changed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_membership_changes_are_refused() {
     let group = Group::start(Plan { replication: SYNC, ..Plan::raft() }).await;
-    lead(&group, 0, 1).await;
+    group.lead(0).await;
+    group.until_all_follow().await;
     let node = |index: usize| group.view(index).node;
     let refused = async |mode, members: Vec<NodeId>| {
         let answer = group.handle(0).change_membership(mode, members).await;
@@ -217,8 +205,8 @@ async fn invalid_membership_changes_are_refused() {
 async fn a_forced_membership_of_the_surviving_member_restores_the_group() {
     let plan = Plan { replication: SYNC, members: 2, ..Plan::raft() };
     let mut group = Group::start(plan).await;
-    lead(&group, 0, 1).await;
-    prepare_topic(&group.handle(0)).await;
+    group.lead(0).await;
+    group.prepare_topic().await;
     send_numbers(&group, 0..5).await;
     lose_volume(&mut group, 1).await;
     let mode = Mode::Sync { min_in_sync: 1 };
@@ -228,15 +216,9 @@ async fn a_forced_membership_of_the_surviving_member_restores_the_group() {
     send_numbers(&group, 5..10).await;
     group.kill(0);
     group.start_node(0).await;
-    until("it leads again", async || {
-        let handle = group.handle(0);
-        let _ = handle.campaign(5, handle.clock_now().plus(TIMEOUT)).await;
-        group.view(0).serving.then_some(())
-    })
-    .await;
+    group.lead(0).await;
     send_numbers(&group, 10..15).await;
     change_members(&group, Mode::Sync { min_in_sync: 2 }, &[0, 1]).await;
-    until_members_are(&group, &[0, 1]).await;
     send_numbers(&group, 15..20).await;
     until_has(&group, 1, &numbers(20)).await;
 }
@@ -246,23 +228,20 @@ async fn a_forced_membership_of_the_surviving_member_restores_the_group() {
 async fn a_forced_membership_can_replace_a_lost_member() {
     for lost in [0, 1] {
         let survivor = 1 - lost;
-        let plan = Plan { replication: SYNC, members: 2, ..Plan::raft() };
+        let plan = Plan { replication: SYNC, lease: SHORT_LEASE, members: 2, ..Plan::raft() };
         let mut group = Group::start(plan).await;
-        lead(&group, 0, 1).await;
-        prepare_topic(&group.handle(0)).await;
+        group.lead(0).await;
+        group.prepare_topic().await;
         send_numbers(&group, 0..5).await;
         lose_volume(&mut group, lost).await;
         if lost == 0 {
-            let handle = group.handle(survivor);
-            until("it leads", async || {
-                let _ = handle.campaign(2, handle.clock_now().plus(TIMEOUT)).await;
-                (group.view(survivor).role == Role::Leader).then_some(())
-            })
-            .await;
+            group.elect(survivor).await;
         }
         let mode = Mode::Sync { min_in_sync: 2 };
         let nodes = (0..2).map(|node| group.view(node).node).collect();
         let membership = Membership::new(2, mode, nodes).unwrap();
+        // The forced membership stays the current one as long as the new node cannot confirm it.
+        group.network.isolate(lost).await;
         for _ in 0..2 {
             let forced = group.handle(survivor).force_membership(membership.clone()).await;
             assert!(forced.is_ok(), "it can be repeated: {forced:?}");
@@ -270,15 +249,11 @@ async fn a_forced_membership_can_replace_a_lost_member() {
         let other =
             Membership::new(2, mode, vec![group.view(survivor).node, NodeId::new(7).unwrap()]).unwrap();
         let second = group.handle(survivor).force_membership(other).await;
-        // The forced membership may already have been replaced by its successor.
         let stale = StepError::StaleMembership { offered: 2, known: 2 };
-        let newer = StepError::StaleMembership { offered: 2, known: 3 };
-        assert!(
-            matches!(&second, Err(OrderError::Refused(error)) if *error == stale || *error == newer),
-            "{second:?}"
-        );
+        assert!(matches!(&second, Err(OrderError::Refused(error)) if *error == stale), "{second:?}");
+        group.network.heal(lost);
         send_numbers(&group, 5..10).await;
-        until_members_are(&group, &[0, 1]).await;
+        until("both are members", async || are_members(&group, &[0, 1], |_| true).await.then_some(())).await;
         until_has(&group, lost, &numbers(10)).await;
         // The new node has all messages and can lead alone.
         until("it has caught up", async || {
@@ -286,12 +261,7 @@ async fn a_forced_membership_can_replace_a_lost_member() {
         })
         .await;
         group.kill(survivor);
-        let handle = group.handle(lost);
-        until("it leads", async || {
-            let _ = handle.campaign(9, handle.clock_now().plus(TIMEOUT)).await;
-            (group.view(lost).role == Role::Leader).then_some(())
-        })
-        .await;
+        group.elect(lost).await;
         group.start_node(survivor).await;
         send_numbers(&group, 10..15).await;
         for node in 0..2 {

@@ -2,18 +2,17 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use mainstay_messaging::{Command, CreateUser, MAX_GRANTS, Outcome, Revision, Rights, UserName, UserSecret};
 
 use crate::client::message;
 use crate::server;
 use crate::server::Server;
+use crate::support::{soon, until};
 
 /// The default size limit of gRPC messages.
 const GRPC_DEFAULT_LIMIT: usize = 4 << 20;
 const LOG_BYTES: &str = "mainstay_log_bytes_total";
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Users with the maximum number of grants, each for a topic with a long name: more than [`GRPC_DEFAULT_LIMIT`] in
 /// total.
@@ -33,11 +32,8 @@ fn large_metadata() -> Vec<Command> {
 }
 
 async fn until_synced(server: &Server, version: Revision) {
-    let deadline = Instant::now() + TIMEOUT;
-    while server.group().metadata().version < version {
-        assert!(Instant::now() < deadline, "{version:?} is not synced");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the metadata is synced", async || (server.group().metadata().version >= version).then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,10 +42,13 @@ async fn large_metadata_is_synced_and_its_changes_are_small() {
     let [metadata_group, follower] = &servers;
     let commands = large_metadata();
     let expected = commands.len();
-    let outcomes = metadata_group.group().propose_many(commands, Instant::now() + TIMEOUT).await.unwrap();
+    let outcomes = metadata_group.group().propose_many(commands, soon()).await.unwrap();
     assert!(outcomes.iter().all(|outcome| *outcome == Outcome::UserCreated { created: true }));
     until_synced(follower, metadata_group.group().metadata().version).await;
     assert_eq!(follower.group().metadata().users.len(), expected);
+    // A slow follower writes the users twice. It has finished once it has a later change.
+    metadata_group.create_topic("later", 2).await;
+    until_synced(follower, metadata_group.group().metadata().version).await;
     let before = follower.metric(LOG_BYTES).await;
     for n in 0..20 {
         // Each topic is created by its first use, through a broker of the other group.
@@ -58,9 +57,7 @@ async fn large_metadata_is_synced_and_its_changes_are_small() {
     assert!(follower.group().metadata().topic("topic-19").is_some());
     let written = follower.metric(LOG_BYTES).await - before;
     assert!(written < GRPC_DEFAULT_LIMIT as u64, "{written} bytes for 20 topics");
-    for server in servers {
-        server.stop().await;
-    }
+    server::stop_pair(servers).await;
 }
 
 /// Copies a folder.
@@ -94,17 +91,15 @@ async fn other_groups_drop_metadata_that_the_metadata_group_has_lost() {
     };
     // The first epoch after the loss has the same number as the lost one. After an election this could not happen.
     let metadata_group = metadata_group.restart_after(lose).await.restart_after(|_| {}).await;
-    let deadline = Instant::now() + TIMEOUT;
-    while follower.group().metadata().topic("lost").is_some() {
-        assert!(Instant::now() < deadline, "the lost topic is still known");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the lost topic is dropped", async || {
+        follower.group().metadata().topic("lost").is_none().then_some(())
+    })
+    .await;
     assert!(follower.group().metadata().topic("kept").is_some());
     metadata_group.create_topic("new", 2).await;
     let version = metadata_group.group().metadata().version;
     assert!(version > lost, "{version:?} was used before");
     until_synced(&follower, version).await;
     assert_eq!(*follower.group().metadata(), *metadata_group.group().metadata());
-    metadata_group.stop().await;
-    follower.stop().await;
+    server::stop_pair([metadata_group, follower]).await;
 }

@@ -9,7 +9,10 @@ use mainstay_proto::tls::{CertificateFiles, CurrentCertificate, PeerCertificate}
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use crate::support::{Group, Plan, SECRET, TIMEOUT, bodies, control, prepare_topic, publish, soon, until};
+use crate::support::{Group, Plan, SECRET, TIMEOUT, bodies, control, repeat_if_late, until};
+
+/// A broker closes the connection of a refused caller after this time, even if the caller has not read why.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
 fn issue() -> CertificateFiles {
     CertificateFiles::issue("test-peers", SystemTime::now(), Duration::from_secs(3600)).unwrap()
@@ -44,8 +47,12 @@ async fn only_a_certificate_that_is_trusted_now_gets_in() {
     group.nodes[0].has_token = false;
     group.start_node(0).await;
     for token in [None, Some(SECRET)] {
-        let mut plaintext = control(group.nodes[0].addresses.unwrap().internal, token).await;
-        assert_eq!(plaintext.status(StatusRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
+        repeat_if_late(REFUSAL_TIME, async || {
+            let mut plaintext = control(group.nodes[0].addresses.unwrap().internal, token).await;
+            let error = plaintext.status(StatusRequest {}).await.unwrap_err();
+            if error.code() == Code::Unauthenticated { Ok(()) } else { Err(error) }
+        })
+        .await;
     }
     for (trusted, other) in [(&old, &new), (&new, &old)] {
         install(&mut group, 0, trusted);
@@ -60,7 +67,7 @@ async fn only_a_certificate_that_is_trusted_now_gets_in() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_changes_from_tokens_to_certificates_one_broker_at_a_time() {
     let (mut group, files) = (Group::start(Plan::raft()).await, issue());
-    prepare_topic(&group.handle(group.leader().await)).await;
+    group.prepare_topic().await;
     for (has_token, node) in [true, false].into_iter().flat_map(|token| (0..3).map(move |node| (token, node)))
     {
         group.stop(node).await;
@@ -68,10 +75,7 @@ async fn a_group_changes_from_tokens_to_certificates_one_broker_at_a_time() {
         group.nodes[node].has_token = has_token;
         group.start_node(node).await;
         let body = format!("{has_token}-{node}");
-        until("a message is stored", async || {
-            group.handle(group.leader().await).propose(publish("orders", &body), soon()).await.ok()
-        })
-        .await;
+        group.send(&body).await;
         for handle in (0..3).map(|node| group.handle(node)) {
             until("every broker has it", async || bodies(&handle).await.contains(&body).then_some(())).await;
         }

@@ -1,11 +1,10 @@
 //! The broker program exports spans of a message's path to the OpenTelemetry collector that the environment configures.
 
-use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
+use mainstay_proto::rocketmq::{Code, SendMessageRequest};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -19,9 +18,9 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use crate::client::{Client, message, polling};
+use crate::client::{Client, LONG, code, final_code, message, polling};
+use crate::support::{TIMEOUT, soon};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
 
@@ -86,30 +85,31 @@ async fn calls_and_log_writes_are_spans_of_the_callers_trace() {
     let client = Client::plain(port);
     let mut sent = message("orders", "0101", "body");
     sent.system_properties.as_mut().unwrap().trace_context = Some(format!("00-{TRACE}-{PARENT}-01"));
-    let mut request = client.request(mainstay_proto::rocketmq::SendMessageRequest { messages: vec![sent] });
-    request.metadata_mut().insert("traceparent", format!("00-{TRACE}-{PARENT}-01").parse().unwrap());
-    client.grpc.clone().send_message(request).await.unwrap();
-    let received = client.receive(polling("billing", "orders", Duration::from_secs(10))).await;
-    let kept = received.messages[0].system_properties.as_ref().unwrap().trace_context.clone();
+    let send = async || {
+        let mut request = client.request(SendMessageRequest { messages: vec![sent.clone()] });
+        request.metadata_mut().insert("traceparent", format!("00-{TRACE}-{PARENT}-01").parse().unwrap());
+        code(&client.grpc.clone().send_message(request).await.unwrap().into_inner().status)
+    };
+    assert_eq!(final_code(send).await, Code::Ok);
+    let received = client.consume_many(polling("billing", "orders", LONG), 1).await;
+    let kept = received[0].system_properties.as_ref().unwrap().trace_context.clone();
     assert_eq!(kept, Some(format!("00-{TRACE}-{PARENT}-01")), "kept on the message");
 
-    let mut found: HashMap<String, Span> = HashMap::new();
-    let deadline = Instant::now() + TIMEOUT;
-    while !(found.contains_key("SendMessage")
-        && found.contains_key("log")
-        && found.contains_key("ReceiveMessage"))
-    {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let span = tokio::time::timeout(left, spans.recv()).await.expect("spans in time").unwrap();
-        let in_trace = hex(&span.trace_id) == TRACE;
-        if in_trace || span.name == "ReceiveMessage" {
-            found.insert(span.name.clone(), span);
+    let (mut found, deadline) = (Vec::<Span>::new(), soon());
+    let (send, log) = loop {
+        let span = tokio::time::timeout_at(deadline.into(), spans.recv()).await;
+        found.push(span.expect("spans of the send, its log write and the receive call").unwrap());
+        let named = |name: &'static str| found.iter().filter(move |span| span.name == name);
+        // A send that was repeated has several spans.
+        let with_log = |send: &Span| named("log").find(|log| log.parent_span_id == send.span_id);
+        let pair = named("SendMessage").find_map(|send| Some((send, with_log(send)?)));
+        if let Some((send, log)) = pair.filter(|_| named("ReceiveMessage").next().is_some()) {
+            break (send.clone(), log.clone());
         }
-    }
-    let (send, log) = (&found["SendMessage"], &found["log"]);
+    };
     assert_eq!((hex(&send.trace_id), hex(&send.parent_span_id)), (TRACE.to_owned(), PARENT.to_owned()));
     assert_eq!(send.links.iter().map(|link| hex(&link.trace_id)).collect::<Vec<_>>(), [TRACE]);
-    assert_eq!(log.parent_span_id, send.span_id);
+    assert_eq!(log.trace_id, send.trace_id);
     assert!(log.end_time_unix_nano >= log.start_time_unix_nano);
 }
 

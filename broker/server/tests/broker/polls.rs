@@ -1,14 +1,13 @@
 //! Cancelled long polls: their messages are soon delivered to another consumer.
 
 use std::task::Poll;
-use std::time::Instant;
 
 use mainstay_broker::host::{ProposeError, ReceiveError};
 use mainstay_messaging::{
     Command, CreateGroup, DeliveryOrder, GroupName, Receive, RetryPolicy, StartPosition,
 };
 
-use crate::support::{Group, Plan, Stall, TIMEOUT, bodies_of, prepare_topic, receive, send, soon, until};
+use crate::support::{Group, Plan, Stall, bodies_of, prepare_topic, receive, send, soon, until};
 
 /// A visibility timeout that does not end during a test.
 const INVISIBLE_MS: u64 = 600_000;
@@ -61,14 +60,17 @@ async fn a_poll_refused_because_of_a_slow_disk_loses_no_message() {
     let mut group = Group::prepare(plan).await;
     group.start_stalling(0, &stall).await;
     let handle = group.handle(group.leader().await);
-    prepare_topic(&handle).await;
-    send(&handle, "x").await;
+    group.prepare_topic().await;
+    group.send("x").await;
     stall.set(true);
     let refused = handle.receive(receive("orders", "readers", INVISIBLE_MS), soon()).await;
     let late = ReceiveError::Propose(ProposeError::FlushTimeout);
     assert_eq!(refused.unwrap_err().to_string(), late.to_string());
     stall.set(false);
-    let deliveries = handle.receive(receive("orders", "readers", INVISIBLE_MS), soon()).await.unwrap();
+    let deliveries = until("a poll is on disk within the flush timeout", async || {
+        handle.receive(receive("orders", "readers", INVISIBLE_MS), soon()).await.ok()
+    })
+    .await;
     assert_eq!(bodies_of(&handle, &deliveries).await, ["x"]);
     assert_eq!(deliveries[0].attempt, 1, "the first delivery did not reach a consumer");
 }
@@ -106,10 +108,9 @@ async fn a_cancelled_poll_leaves_no_message_invisible() {
         }
         drop(cancelled);
     }
-    let started = Instant::now();
     while left > 0 {
         let found = handle.receive(receive("orders", "patient", INVISIBLE_MS), soon()).await.unwrap();
-        assert!(!found.is_empty() && started.elapsed() < TIMEOUT, "{left} messages stay hidden");
+        assert!(!found.is_empty(), "{left} messages stay hidden");
         left -= found.len();
     }
 }

@@ -7,6 +7,22 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use mainstay_checker::timing;
+
+use crate::support::{TIMEOUT, soon};
+
+/// Like [`crate::support::until`], for tests without a runtime.
+fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    let deadline = soon();
+    loop {
+        if let Some(found) = probe() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        std::thread::sleep(Duration::from_millis(3));
+    }
+}
+
 fn program() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mainstay-broker"));
     command.env_remove("RUST_LOG").env_remove("MAINSTAY_MEMBER");
@@ -51,7 +67,7 @@ impl Running {
     fn terminate(mut self) -> Option<i32> {
         let id = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(id, rustix::process::Signal::TERM).unwrap();
-        self.child.wait().unwrap().code()
+        wait_for("the broker ends", || self.child.try_wait().unwrap()).code()
     }
 }
 
@@ -63,19 +79,17 @@ impl Drop for Running {
 }
 
 #[test]
-fn dev_prints_its_addresses_and_stops_gracefully() {
+fn dev_prints_its_addresses_and_stops_in_time() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     for _ in 0..2 {
-        let start = Instant::now();
         let broker = Running::start(dev(&data));
-        println!("ready after {:?}", start.elapsed());
         let expected = format!("data in {}, messages kept for 72 hours", data.display());
         assert!(broker.line.contains(&expected), "{}", broker.line);
         TcpStream::connect(broker.client()).unwrap();
         let start = Instant::now();
         assert_eq!(broker.terminate(), Some(0));
-        assert!(start.elapsed() < Duration::from_secs(5));
+        timing::record("dev broker stopped", "time until it exits", start.elapsed(), Duration::from_secs(5));
     }
 }
 
@@ -83,25 +97,25 @@ fn dev_prints_its_addresses_and_stops_gracefully() {
 #[test]
 fn a_replicated_broker_stays_until_its_clients_have_changed_to_another() {
     let folder = tempfile::tempdir().unwrap();
-    let unused = TcpListener::bind("127.0.0.1:0").unwrap();
-    let client = unused.local_addr().unwrap();
-    drop(unused);
+    let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+    peer.set_nonblocking(true).unwrap();
+    let peer_address = peer.local_addr().unwrap();
     let file = folder.path().join("broker.toml");
     let text = format!(
         "cluster = \"c\"\ngroup = 0\nmember = \"a\"\ndata = \"{}\"\n[replication]\nmode = \"raft\"\n\
-         [listen]\nclient = \"{client}\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
+         [listen]\nclient = \"127.0.0.1:0\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
          [[groups]]\nid = 0\naddress = \"h:1\"\nmembers = [{{name = \"a\", address = \"127.0.0.1:1\"}}, \
-         {{name = \"b\", address = \"127.0.0.1:2\"}}, {{name = \"c\", address = \"127.0.0.1:3\"}}]\n",
+         {{name = \"b\", address = \"{peer_address}\"}}, {{name = \"c\", address = \"127.0.0.1:3\"}}]\n",
         folder.path().join("data").display()
     );
     fs::write(&file, text).unwrap();
     let mut command = program();
     command.arg("run").arg("--config").arg(&file).stdout(Stdio::null()).stderr(Stdio::null());
     let mut broker = Running { child: command.spawn().unwrap(), line: String::new() };
-    while TcpStream::connect(client).is_err() {
+    wait_for("it has started and connects to another member", || {
         assert_eq!(broker.child.try_wait().unwrap(), None, "it ended by itself");
-        std::thread::yield_now();
-    }
+        peer.accept().ok()
+    });
     let start = Instant::now();
     assert_eq!(broker.terminate(), Some(0));
     assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
@@ -256,8 +270,7 @@ fn a_fenced_broker_leaves_its_data_folder_alone_until_the_fence_is_lifted() {
     let log = BufReader::new(child.stderr.take().unwrap());
     std::thread::spawn(move || log.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     let broker = Running { child, line: String::new() };
-    let until =
-        |text: &str| while !lines.recv_timeout(Duration::from_secs(60)).expect(text).contains(text) {};
+    let until = |text: &str| while !lines.recv_timeout(TIMEOUT).expect(text).contains(text) {};
 
     until("not starting");
     assert!(!data.exists());

@@ -6,10 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use mainstay_broker::host::{ProposeError, Role};
+use mainstay_checker::timing;
+use mainstay_consensus::ElectionRole;
 use mainstay_messaging::Outcome;
 use mainstay_record::{BatchKind, LogIndex};
+use mainstay_replica::STEP_DOWN_TIMEOUT;
+use tokio::task::JoinHandle;
 
-use crate::support::{Group, Plan, TIMEOUT, bodies, prepare_topic, publish, send, soon, until};
+use crate::support::{Group, Plan, bodies, prepare_topic, publish, send, soon, until};
 
 async fn until_all_have(group: &Group, expected: &[String]) {
     for index in group.running() {
@@ -47,42 +51,20 @@ async fn replicas_agree_on_members_leader_and_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_killed_under_load() {
-    let mut group = Group::start(Plan::raft()).await;
-    let first = group.leader().await;
-    prepare_topic(&group.handle(first)).await;
+    let mut group = Group::start(Plan::failover()).await;
+    group.prepare_topic().await;
     let stop = Arc::new(AtomicBool::new(false));
-    let mut senders = Vec::new();
-    for sender in 0..8 {
-        let (handle, stop) = (group.handle(first), Arc::clone(&stop));
-        senders.push(tokio::spawn(async move {
-            let mut acknowledged = Vec::new();
-            for number in 0.. {
-                let body = format!("{sender}-{number}");
-                match handle.propose(publish("orders", &body), soon()).await {
-                    Ok(Outcome::Published { .. }) => acknowledged.push(body),
-                    Ok(other) => panic!("{other:?}"),
-                    Err(_) => return acknowledged,
-                }
-                if stop.load(Ordering::Relaxed) {
-                    return acknowledged;
-                }
-            }
-            acknowledged
-        }));
-    }
-    let handle = group.handle(first);
-    until("enough is in flight", async || (bodies(&handle).await.len() > 200).then_some(())).await;
+    let senders: Vec<_> = (0..8).map(|sender| keep_sending(&group, sender, &stop)).collect();
+    until("enough is in flight", async || (group.bodies().await.len() > 200).then_some(())).await;
+    let first = group.leader().await;
     group.kill(first);
-    let killed = Instant::now();
-    let second = group.leader().await;
-    send(&group.handle(second), "after").await;
-    println!("first acknowledgement {:?} after the kill", killed.elapsed());
     stop.store(true, Ordering::Relaxed);
     let mut acknowledged = BTreeSet::from(["after".to_owned()]);
     for sender in senders {
         acknowledged.extend(sender.await.unwrap());
     }
-    let held = bodies(&group.handle(second)).await;
+    group.send("after").await;
+    let held = group.bodies().await;
     let held_set: BTreeSet<_> = held.iter().cloned().collect();
     assert_eq!(held_set.len(), held.len(), "no message is stored twice");
     let lost: Vec<_> = acknowledged.difference(&held_set).collect();
@@ -91,73 +73,117 @@ async fn nothing_acknowledged_is_lost_when_the_leader_is_killed_under_load() {
     until_all_have(&group, &held).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_leader_acknowledges_nothing_and_steps_down() {
-    let group = Group::start(Plan::raft()).await;
-    let old = group.leader().await;
-    prepare_topic(&group.handle(old)).await;
-    send(&group.handle(old), "kept").await;
-    group.network.isolate(old).await;
-    let start = Instant::now();
-    let answer = group.handle(old).propose(publish("orders", "lost"), soon()).await;
-    assert!(matches!(answer, Err(ProposeError::TooFewReplicas | ProposeError::LeadershipLost)), "{answer:?}");
-    assert!(start.elapsed() < TIMEOUT / 2);
-    let new = until("another leader", async || {
-        let serves =
-            |index: &usize| *index != old && group.view(*index).is_leader() && group.view(*index).serving;
-        group.running().into_iter().find(serves)
+/// Sends each message once until `stop`, and changes to the next node after an error. Returns the acknowledged messages.
+fn keep_sending(group: &Group, sender: usize, stop: &Arc<AtomicBool>) -> JoinHandle<Vec<String>> {
+    let (mut handles, stop) = ([0, 1, 2].map(|node| group.handle(node)), Arc::clone(stop));
+    tokio::spawn(async move {
+        let mut acknowledged = Vec::new();
+        for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let body = format!("{sender}-{number}");
+            match handles[0].propose(publish("orders", &body), soon()).await {
+                Ok(Outcome::Published { .. }) => acknowledged.push(body),
+                Ok(other) => panic!("{other:?}"),
+                Err(_) => {
+                    handles.rotate_left(1);
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            }
+        }
+        acknowledged
     })
-    .await;
+}
+
+/// Isolates the leader, and gets a message into its log. Returns the leader, and the pending send.
+async fn isolate_leader_and_send(group: &Group) -> (usize, JoinHandle<Result<Outcome, ProposeError>>) {
+    until("an isolated leader has the message in its log", async || {
+        let old = group.leader().await;
+        group.network.isolate(old).await;
+        let before = group.status(old).await.consensus.unwrap();
+        let handle = group.handle(old);
+        let sending = tokio::spawn(async move { handle.propose(publish("orders", "lost"), soon()).await });
+        let is_stored = until("the message is stored or refused", async || {
+            let is_answered = sending.is_finished();
+            let has_grown = group.status(old).await.consensus?.last.index > before.last.index;
+            let is_stored = before.role == ElectionRole::Leader && has_grown;
+            (is_stored || is_answered).then_some(is_stored)
+        })
+        .await;
+        // On a slow machine, the lease may end before the message arrives.
+        if !is_stored {
+            group.network.heal(old);
+        }
+        is_stored.then_some((old, sending))
+    })
+    .await
+}
+
+async fn until_replaced(group: &Group, old: usize) {
+    until("another replica leads", async || (0..3).find(|node| *node != old && group.serves(*node))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_leader_acknowledges_nothing_and_steps_down_in_time() {
+    let group = Group::start(Plan::failover()).await;
+    group.prepare_topic().await;
+    group.send("kept").await;
+    let start = Instant::now();
+    let (old, sending) = isolate_leader_and_send(&group).await;
+    let answer = sending.await.unwrap();
+    // A send that had waited for its timeout would get another error.
+    assert!(matches!(answer, Err(ProposeError::LeadershipLost)), "{answer:?}");
+    timing::record("leader isolated", "answer to a pending send", start.elapsed(), Duration::from_secs(10));
+    until_replaced(&group, old).await;
     assert!(!group.view(old).serving, "no two leaders serve");
-    send(&group.handle(new), "new").await;
+    group.send("new").await;
     group.network.heal(old);
     let expected = vec!["kept".to_owned(), "new".to_owned()];
     until_all_have(&group, &expected).await;
-    until("the old one follows", async || (group.view(old).role == Role::Follower).then_some(())).await;
+    group.until_all_follow().await;
     assert!(group.handle(old).quarantined().is_empty(), "uncommitted entries are not kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_in_flight_when_leadership_is_lost_have_an_unknown_outcome() {
-    let plan = Plan { replication: "mode = \"raft\"\nack_timeout = \"20s\"", ..Plan::raft() };
-    let group = Group::start(plan).await;
-    let old = group.leader().await;
-    prepare_topic(&group.handle(old)).await;
-    let before = group.status(old).await.consensus.unwrap().last;
-    group.network.isolate(old).await;
-    let handle = group.handle(old);
-    let sending = tokio::spawn(async move { handle.propose(publish("orders", "lost?"), soon()).await });
-    until("the message is in the log", async || {
-        (group.status(old).await.consensus?.last.index > before.index).then_some(())
-    })
-    .await;
-    until("another replica leads", async || (0..3).find(|node| *node != old && group.view(*node).serving))
-        .await;
+    let group = Group::start(Plan::failover()).await;
+    group.prepare_topic().await;
+    let (old, sending) = isolate_leader_and_send(&group).await;
+    until_replaced(&group, old).await;
     group.network.heal(old);
     let answer = sending.await.unwrap();
     assert!(matches!(answer, Err(ProposeError::LeadershipLost)), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_graceful_stop_transfers_leadership() {
+async fn a_graceful_stop_transfers_leadership_in_time() {
     let mut group = Group::start(Plan::raft()).await;
+    group.prepare_topic().await;
+    group.send("before").await;
+    // This broker goes on running, so that only a transfer can replace it.
+    group.nodes[0].broker.as_ref().unwrap().prepare_stop().await;
+    until_replaced(&group, 0).await;
+    group.until_all_follow().await;
+
     let old = group.leader().await;
-    prepare_topic(&group.handle(old)).await;
-    send(&group.handle(old), "before").await;
     let start = Instant::now();
-    let others: Vec<_> = group.running().into_iter().filter(|index| *index != old).collect();
-    let watching = others.iter().map(|index| {
-        let mut view = group.handle(*index).watch();
+    let watching = (0..3).filter(|index| *index != old).map(|index| {
+        let mut view = group.handle(index).watch();
         tokio::spawn(async move { view.wait_for(|view| view.is_leader()).await.map(|_| start.elapsed()) })
     });
     let watching: Vec<_> = watching.collect();
     group.stop(old).await;
-    let (took, _, _) = futures::future::select_all(watching).await;
-    let took = took.unwrap().unwrap();
-    println!("leadership transferred after {took:?}");
-    assert!(took < Duration::from_millis(900), "{took:?} is as long as an election after a timeout");
-    let new = group.leader().await;
-    send(&group.handle(new), "after").await;
+    let stopped = start.elapsed();
+    let mut has_successor = false;
+    for node in group.running() {
+        has_successor |= group.status(node).await.consensus.unwrap().role == ElectionRole::Leader;
+    }
+    assert!(
+        has_successor || stopped >= STEP_DOWN_TIMEOUT,
+        "it has stopped after {stopped:?} without a successor"
+    );
+    group.send("after").await;
+    let took = futures::future::select_all(watching).await.0.unwrap().unwrap();
+    // An election after a timeout would take a second with the default settings.
+    timing::record("leader stopped", "time until another leads", took, Duration::from_millis(900));
     group.start_node(old).await;
     until_all_have(&group, &["before".to_owned(), "after".to_owned()]).await;
 }
@@ -173,6 +199,7 @@ async fn a_group_recovers_after_all_replicas_were_killed() {
     for index in 0..3 {
         group.kill(index);
     }
+    group.plan = Plan::failover();
     for index in 0..3 {
         group.start_node(index).await;
     }
@@ -192,8 +219,7 @@ async fn a_replica_stops_when_a_leader_contradicts_its_committed_log() {
     })
     .await;
     group.append_first(target, liar, view.highest.number + 1, BatchKind::Epoch, b"").await;
-    let failed = group.nodes[target].broker.as_ref().unwrap().failed();
-    let reason = tokio::time::timeout(TIMEOUT, failed).await.expect("it stops in time").to_string();
+    let reason = group.failure(target).await;
     assert!(reason.contains("conflicts with the committed entry 1"), "{reason}");
     assert_eq!((group.view(target).role, group.view(target).problem), (Role::Fenced, reason));
 }

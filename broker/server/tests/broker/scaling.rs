@@ -14,16 +14,20 @@ use mainstay_proto::control::{
 use tokio::task::JoinHandle;
 
 use crate::client::{Client, message};
+use crate::leadership_transfer::LateCalls;
 use crate::membership::{
-    change_members, consensus, lose_volume, numbers, send_numbers, until_has, until_members_are,
+    are_members, change_members, consensus, lose_volume, numbers, send_numbers, until_has,
 };
-use crate::support::{Group, Plan, TIMEOUT, bodies, lead, prepare_topic, send, until};
+use crate::support::{Group, Plan, SHORT_LEASE, bodies, publish, soon, until};
+
+/// Outlasts a freeze of the machine, but not by more: a removed broker forgets its leader only after this time.
+const LEASE: Duration = Duration::from_secs(8);
 
 /// A broker without others. Four more can be added.
 async fn single(plan: Plan) -> Group {
     let mut group = Group::prepare(Plan { members: 5, first_members: 1, ..plan }).await;
     group.start_node(0).await;
-    prepare_topic(&group.handle(group.leader().await)).await;
+    group.prepare_topic().await;
     group
 }
 
@@ -53,16 +57,16 @@ async fn set_all_addresses(group: &Group, members: usize) {
 /// Makes the first `count` brokers the members of the group, as the operator does.
 async fn change_voters(group: &Group, count: usize, mode: WireMode) {
     let node_ids: Vec<u64> = (0..count).map(|node| group.view(node).node.get()).collect();
-    until("the change is accepted", async || {
+    let nodes: Vec<usize> = (0..count).collect();
+    until("the change is complete", async || {
         let leader = group.leader().await;
         let version = consensus(group, leader).await.membership.version();
         let node_ids = node_ids.clone();
         let change = ChangeMembershipRequest { version, node_ids, min_in_sync: None, mode: mode.into() };
-        let answer = group.control(leader).await.change_membership(change).await.unwrap().into_inner();
-        answer.accepted.then_some(())
+        group.control(leader).await.change_membership(change).await.unwrap();
+        are_members(group, &nodes, |mode| mode == Mode::Raft).await.then_some(())
     })
     .await;
-    until_members_are(group, &(0..count).collect::<Vec<_>>()).await;
 }
 
 async fn grow(group: &mut Group, count: usize, mode: WireMode) {
@@ -77,7 +81,7 @@ async fn grow(group: &mut Group, count: usize, mode: WireMode) {
     change_voters(group, count, mode).await;
 }
 
-async fn shrink(group: &mut Group, count: usize) {
+async fn shrink(group: &mut Group, count: usize, late: &LateCalls) {
     let removed = count..group.running().len();
     change_voters(group, count, WireMode::Unspecified).await;
     for node in removed {
@@ -87,21 +91,26 @@ async fn shrink(group: &mut Group, count: usize) {
         })
         .await;
         // Its clients are served until it stops.
-        client(group, node).send_ok(vec![message("orders", &format!("removed-{count}-{node}"), "x")]).await;
+        late.send(&client(group, node), message("orders", &format!("removed-{count}-{node}"), "x")).await;
         group.stop(node).await;
     }
     set_all_addresses(group, count).await;
 }
 
-/// Sends messages through the first broker until `stop`, and expects every one to succeed. Returns their bodies.
-fn keep_sending(group: &Group, sender: usize, stop: &Arc<AtomicBool>) -> JoinHandle<Vec<String>> {
+/// Sends messages through the first broker until `stop`. Returns their bodies.
+fn keep_sending(
+    group: &Group,
+    sender: usize,
+    stop: &Arc<AtomicBool>,
+    late: LateCalls,
+) -> JoinHandle<Vec<String>> {
     let client = client(group, 0).named(&format!("sender-{sender}"));
     let stop = Arc::clone(stop);
     tokio::spawn(async move {
         let mut sent = Vec::new();
         while !stop.load(Ordering::Relaxed) {
             let body = format!("sent-{sender}-{}", sent.len());
-            client.send_ok(vec![message("orders", &body, body.clone())]).await;
+            late.send(&client, message("orders", &body, body.clone())).await;
             sent.push(body);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -110,23 +119,16 @@ fn keep_sending(group: &Group, sender: usize, stop: &Arc<AtomicBool>) -> JoinHan
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_grows_and_shrinks_while_messages_are_sent() {
-    let mut group = single(Plan::patient("none")).await;
-    let stop = Arc::new(AtomicBool::new(false));
-    let senders: Vec<_> = (0..2).map(|sender| keep_sending(&group, sender, &stop)).collect();
+async fn sends_are_answered_in_time_while_a_group_grows_and_shrinks() {
+    let mut group = single(Plan::single().with_lease(LEASE)).await;
+    let (stop, late) = (Arc::new(AtomicBool::new(false)), LateCalls::default());
+    let senders: Vec<_> = (0..2).map(|sender| keep_sending(&group, sender, &stop, late.clone())).collect();
     grow(&mut group, 3, WireMode::Raft).await;
     grow(&mut group, 5, WireMode::Unspecified).await;
-    let last = group.view(4).node;
-    until("a broker leads that will be removed", async || {
-        let leader = group.leader().await;
-        if leader != 4 {
-            let _ = group.handle(leader).step_down(Some(last)).await;
-        }
-        (leader == 4).then_some(())
-    })
-    .await;
-    shrink(&mut group, 3).await;
-    shrink(&mut group, 1).await;
+    // The leader is among the brokers that are removed.
+    group.lead(4).await;
+    shrink(&mut group, 3, &late).await;
+    shrink(&mut group, 1, &late).await;
     let membership = consensus(&group, 0).await.membership;
     assert_eq!((membership.mode(), membership.members().len()), (Mode::Raft, 1));
     stop.store(true, Ordering::Relaxed);
@@ -134,6 +136,7 @@ async fn a_group_grows_and_shrinks_while_messages_are_sent() {
     for sender in senders {
         sent.extend(sender.await.unwrap());
     }
+    late.record("group grows and shrinks");
     let stored: BTreeSet<String> = bodies(&group.handle(0)).await.into_iter().collect();
     let lost: Vec<_> = sent.iter().filter(|body| !stored.contains(*body)).collect();
     assert!(!sent.is_empty() && lost.is_empty(), "{} sent, lost {lost:?}", sent.len());
@@ -142,14 +145,13 @@ async fn a_group_grows_and_shrinks_while_messages_are_sent() {
 /// The configuration of new pods names all members by now, so the empty broker does not form a group of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_broker_that_a_group_began_with_can_lose_its_volume() {
-    let mut group = single(Plan::single()).await;
+    let mut group = single(Plan::single().with_lease(SHORT_LEASE)).await;
     send_numbers(&group, 0..5).await;
-    group.plan = Plan { first_members: 3, ..Plan::raft() };
+    group.plan = Plan { first_members: 3, ..Plan::failover() };
     grow(&mut group, 3, WireMode::Raft).await;
     lose_volume(&mut group, 0).await;
     send_numbers(&group, 5..10).await;
     change_members(&group, Mode::Raft, &[0, 1, 2]).await;
-    until_members_are(&group, &[0, 1, 2]).await;
     until_has(&group, 0, &numbers(10)).await;
 }
 
@@ -180,54 +182,44 @@ async fn a_broker_that_was_removed_while_it_was_away_can_be_added_again() {
     let mut group = Group::start(Plan::raft()).await;
     let old = group.leader().await;
     let (away, stays) = ((old + 1) % 3, (old + 2) % 3);
-    prepare_topic(&group.handle(old)).await;
+    group.prepare_topic().await;
     send_numbers(&group, 0..5).await;
     group.kill(away);
     change_members(&group, Mode::Raft, &[old, stays]).await;
-    until_members_are(&group, &[old, stays]).await;
     // Only the leader that has removed a broker tells it so.
-    until("another broker leads", async || {
-        let leader = group.leader().await;
-        if leader == old {
-            let _ = group.handle(old).step_down(None).await;
-        }
-        (leader == stays).then_some(())
-    })
-    .await;
+    group.lead(stays).await;
     send_numbers(&group, 5..10).await;
     group.start_node(away).await;
     until("it knows that it was removed", async || (group.view(away).role == Role::Learner).then_some(()))
         .await;
     change_members(&group, Mode::Raft, &[0, 1, 2]).await;
-    until_members_are(&group, &[0, 1, 2]).await;
     until_has(&group, away, &numbers(10)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_unreplicated_tail_of_a_removed_leader_is_quarantined_when_it_returns() {
-    let group = Group::start(Plan { replication: "mode = \"async\"", members: 2, ..Plan::raft() }).await;
-    lead(&group, 0, 1).await;
-    prepare_topic(&group.handle(0)).await;
-    send(&group.handle(0), "replicated").await;
-    until_has(&group, 1, &["replicated".to_owned()]).await;
-    let (old, new) = (group.handle(0), group.handle(1));
-    old.grant_lease(old.view().epoch, old.clock_now().plus(Duration::from_secs(2))).await.unwrap();
+    let group = Group::start(Plan::async_pair()).await;
+    group.lead(0).await;
+    group.prepare_topic().await;
+    group.send("replicated").await;
+    group.until_replicated(1).await;
+    let old = group.handle(0);
     group.network.isolate(0).await;
-    send(&old, "not replicated").await;
+    until("the old leader acknowledges a message alone", async || {
+        old.grant_lease(old.view().epoch, old.clock_now().plus(SHORT_LEASE)).await.unwrap();
+        old.propose(publish("orders", "not replicated"), soon()).await.ok()
+    })
+    .await;
     until("the old leader's lease has ended", async || (!old.view().serving).then_some(())).await;
-    new.promote(2, new.clock_now().plus(TIMEOUT)).await.unwrap();
-    until("the promoted broker leads", async || (new.view().role == Role::Leader).then_some(())).await;
-    new.grant_lease(new.view().epoch, new.clock_now().plus(TIMEOUT)).await.unwrap();
+    group.promote(1).await;
     change_members(&group, Mode::Async, &[1]).await;
-    until_members_are(&group, &[1]).await;
-    send(&new, "alone").await;
+    group.send("alone").await;
     group.network.heal(0);
     until("the old leader knows that it was removed", async || {
         (old.view().role == Role::Learner).then_some(())
     })
     .await;
     change_members(&group, Mode::Raft, &[0, 1]).await;
-    until_members_are(&group, &[0, 1]).await;
     until_has(&group, 0, &["replicated".to_owned(), "alone".to_owned()]).await;
     assert!(!old.quarantined().is_empty());
 }

@@ -1,6 +1,7 @@
 //! A single broker: acknowledged messages survive restarts and kills, and long polls are answered in time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use mainstay_broker::host::{ProposeError, ReceiveError};
@@ -9,7 +10,7 @@ use mainstay_record::{BatchBuilder, BatchKind, EntryId, GroupId};
 use mainstay_storage::{FileSystem, Flush, Log, LogOptions, Recovered, TailFate};
 
 use crate::support::{
-    Group, Plan, TIMEOUT, bodies, bodies_of, create_topic, prepare_topic, publish, receive, send, soon, until,
+    Group, Plan, bodies, bodies_of, create_topic, prepare_topic, publish, receive, send, soon, until,
 };
 
 async fn single() -> Group {
@@ -121,8 +122,8 @@ async fn an_unacknowledged_message_is_redelivered_to_a_waiting_poll() {
     let group = single().await;
     let handle = group.handle(0);
     send(&handle, "again").await;
-    let first = handle.receive(receive("orders", "readers", 300), soon()).await.unwrap();
     let start = Instant::now();
+    let first = handle.receive(receive("orders", "readers", 300), soon()).await.unwrap();
     let second = handle.receive(receive("orders", "readers", 60_000), soon()).await.unwrap();
     assert_eq!((first[0].attempt, second[0].attempt), (1, 2));
     assert!(start.elapsed() > Duration::from_millis(150), "{:?}", start.elapsed());
@@ -139,16 +140,18 @@ async fn an_unacknowledged_message_is_redelivered_to_a_waiting_poll() {
 #[tokio::test(flavor = "multi_thread")]
 async fn competing_polls_share_the_messages_and_none_gets_one_twice() {
     let group = single().await;
+    let (delivered, end) = (Arc::new(AtomicUsize::new(0)), soon());
     let polls: Vec<_> = (0..8)
         .map(|_| {
-            let handle = group.handle(0);
+            let (handle, delivered) = (group.handle(0), Arc::clone(&delivered));
             tokio::spawn(async move {
                 let mut got = Vec::new();
                 loop {
                     let deadline = Instant::now() + Duration::from_millis(500);
                     let answer =
                         handle.receive(receive("orders", "readers", 60_000), deadline).await.unwrap();
-                    if answer.is_empty() {
+                    let before = delivered.fetch_add(answer.len(), Ordering::Relaxed);
+                    if answer.is_empty() && (before >= 300 || Instant::now() > end) {
                         return got;
                     }
                     got.extend(bodies_of(&handle, &answer).await);
@@ -208,12 +211,6 @@ fn log(group: &Group) -> (Log, Recovered) {
     Log::open(fs, options, Box::new(|_| {})).unwrap()
 }
 
-/// Waits until the broker has failed, and returns the reason.
-async fn fails(group: &Group) -> String {
-    let broker = group.nodes[0].broker.as_ref().unwrap();
-    tokio::time::timeout(TIMEOUT, broker.failed()).await.expect("it stops").to_string()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_of_a_newer_version_stops_the_broker_and_loses_nothing() {
     let mut group = single().await;
@@ -228,7 +225,7 @@ async fn a_record_of_a_newer_version_stops_the_broker_and_loses_nothing() {
     newer.close().unwrap();
     for _ in 0..2 {
         group.start_node(0).await;
-        let said = fails(&group).await;
+        let said = group.failure(0).await;
         let expected = format!("record {}/0 cannot be applied: command 250 is unknown", id.index);
         assert!(said.contains(&expected), "{said}");
         let late = group.handle(0).propose(publish("orders", "late"), soon()).await;

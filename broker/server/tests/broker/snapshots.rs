@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::{GroupHandle, Role};
+use mainstay_broker::host::GroupHandle;
 use mainstay_messaging::{Ack, Command, GroupName, Outcome, PublishTarget, QueueId, QueueOffset, TopicName};
 use mainstay_record::{GroupId, LogIndex};
 use mainstay_storage::{FileSystem, Snapshot, SnapshotStore, Unsynced};
@@ -174,7 +174,7 @@ async fn power_cuts(storage: &'static str) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let text = large(number);
-            match handle.propose(publish("orders", &text), Instant::now() + Duration::from_secs(2)).await {
+            match handle.propose(publish("orders", &text), soon()).await {
                 Ok(Outcome::Published { target: PublishTarget::Queue { offset, .. }, .. }) => {
                     acknowledged.push((offset.0, text))
                 }
@@ -197,8 +197,13 @@ async fn power_cuts(storage: &'static str) {
         group.start_node(0).await;
         group.leader().await;
         let handle = group.handle(0);
-        let range = handle.query(|state| state.queue_range("orders", QueueId(0)).unwrap()).await.unwrap();
-        let held = bodies(&handle).await;
+        let range =
+            async || handle.query(|state| state.queue_range("orders", QueueId(0)).unwrap()).await.unwrap();
+        let (range, held) = until("retention deletes nothing while the messages are read", async || {
+            let (before, held) = (range().await, bodies(&handle).await);
+            (range().await == before).then_some((before, held))
+        })
+        .await;
         for (offset, text) in acknowledged.iter().filter(|(offset, _)| *offset >= range.start.0) {
             let at = (*offset - range.start.0) as usize;
             assert_eq!(
@@ -246,27 +251,20 @@ async fn with_flush_async_a_snapshot_matches_the_log_after_a_power_cut() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_of_a_truncated_tail_are_not_used() {
-    let plan =
-        Plan { replication: "mode = \"async\"", storage: FREQUENT_SNAPSHOTS, members: 2, ..Plan::raft() };
-    let mut group = Group::start(plan).await;
-    lead(&group, 0, 1).await;
-    prepare_topic(&group.handle(0)).await;
-    send(&group.handle(0), "shipped").await;
-    until("the follower has it", async || (bodies(&group.handle(1)).await.len() == 1).then_some(())).await;
+    let mut group = Group::start(Plan { storage: FREQUENT_SNAPSHOTS, ..Plan::async_pair() }).await;
+    group.lead(0).await;
+    group.prepare_topic().await;
+    group.send("shipped").await;
+    group.until_replicated(1).await;
     let replicated = group.status(0).await.applied;
     group.network.isolate(0).await;
-    let epoch = group.view(0).epoch;
-    let until_then = group.handle(0).clock_now().plus(TIMEOUT);
-    group.handle(0).grant_lease(epoch, until_then).await.unwrap();
+    group.grant_long_lease(0).await;
     fill(&group.handle(0), 0, 60).await;
     snapshot_after(&group, 0, replicated).await;
-    let expires = group.handle(1).clock_now().plus(TIMEOUT);
-    group.handle(1).promote(2, expires).await.unwrap();
-    until("the promoted replica leads", async || (group.view(1).role == Role::Leader).then_some(())).await;
+    group.promote(1).await;
     let overtaken = files(&group, 0).pop().unwrap();
     let content = group.nodes[0].fs.contents(&overtaken).unwrap();
     group.network.heal(0);
-    until("it serves", async || group.view(1).serving.then_some(())).await;
     send(&group.handle(1), "after").await;
     let expected = ["shipped".to_owned(), "after".to_owned()];
     until("the state is rolled back", async || (bodies(&group.handle(0)).await == expected).then_some(()))
@@ -293,13 +291,4 @@ async fn snapshots_of_a_truncated_tail_are_not_used() {
         (bodies(&group.handle(0)).await == expected).then_some(())
     })
     .await;
-}
-
-async fn lead(group: &Group, node: usize, epoch: u64) {
-    let handle = group.handle(node);
-    until("the order is accepted", async || {
-        handle.campaign(epoch, handle.clock_now().plus(Duration::from_secs(5))).await.ok()
-    })
-    .await;
-    until("it leads", async || (group.leader().await == node).then_some(())).await;
 }

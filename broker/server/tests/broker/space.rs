@@ -1,7 +1,7 @@
 //! Full disks: new messages are refused with an error code of their own while everything else works. Once there is
 //! space again, the broker accepts messages without a restart.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use mainstay_broker::host::{ProposeError, Role};
 use mainstay_messaging::{
@@ -13,9 +13,10 @@ use mainstay_proto::rocketmq::Code;
 
 use crate::client::{Client, code, handle, ids, message, polling};
 use crate::server;
-use crate::support::{Group, Plan, create_group, create_topic, lead, receive, soon, until};
+use crate::support::{Group, Plan, create_group, create_topic, receive, soon, until};
 
-const LONG: Duration = Duration::from_secs(10);
+/// The longest poll that a broker allows.
+const LONG: Duration = Duration::from_secs(20);
 
 /// Sends messages until one is refused. Returns the ids of the acknowledged ones, and the error text.
 async fn fill(client: &Client) -> (Vec<String>, String) {
@@ -122,7 +123,7 @@ async fn an_idle_leader_helps_a_follower_to_free_its_full_disk() {
     // This node writes snapshots only to truncate its log.
     group.plan.storage = "snapshot_every = \"1GiB\"";
     group.start_node(1).await;
-    lead(&group, 0, 1).await;
+    group.lead(0).await;
     for topic in ["t", "other"] {
         group.handle(0).propose(create_topic(topic), soon()).await.unwrap();
     }
@@ -147,7 +148,8 @@ async fn an_idle_leader_helps_a_follower_to_free_its_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_frees_a_full_disk_without_consumers() {
-    let storage = "snapshot_every = \"1GiB\"\nretention = {time = \"1s\"}";
+    // Even a slow machine fills the disk before the first messages are this old.
+    let storage = "snapshot_every = \"1GiB\"\nretention = {time = \"3s\"}";
     let group = Group::start(Plan { storage, ..Plan::single() }).await;
     group.leader().await;
     group.handle(0).propose(create_topic("t"), soon()).await.unwrap();
@@ -155,9 +157,12 @@ async fn retention_frees_a_full_disk_without_consumers() {
     client.send_ok(vec![message("t", "first", "x")]).await;
     let fs = group.nodes[0].fs.clone();
     fs.set_capacity(Some(fs.used() + (8 << 20)));
-    let (acknowledged, _) = fill(&client).await;
-    assert!(acknowledged.len() > 10, "{} fit on 8 MiB", acknowledged.len());
-    assert!(group.view(0).short_of_space);
+    let (acknowledged, error) = fill(&client).await;
+    assert!(
+        acknowledged.len() > 10 && error.contains("no space"),
+        "{} fit on 8 MiB: {error}",
+        acknowledged.len()
+    );
     until("old messages are deleted", async || {
         (code(&client.send(vec![message("t", "after", "x")]).await.status) == Code::Ok).then_some(())
     })
@@ -170,8 +175,9 @@ const BY_AGE: &str = "snapshot_every = \"1MiB\"\nretention = {time = \"5s\"}";
 
 /// Sends small messages until the disk is full. Returns their number.
 async fn fill_with_small(client: &Client) -> usize {
-    let mut sent = 0;
+    let (mut sent, deadline) = (0, soon());
     loop {
+        assert!(Instant::now() < deadline, "the disk does not fill up");
         let batch =
             (sent..sent + 100).map(|number| message("t", &format!("s-{number}"), vec![7; 1000])).collect();
         let answer = client.send(batch).await;
@@ -222,8 +228,7 @@ async fn a_disk_full_of_small_messages_and_receipts_accepts_messages_again() {
         assert!(sent > 1000, "{sent} messages fit");
         if consumers == 1 {
             // The leader checks its log once a second. It finds too many unconsumed messages to copy them.
-            let checked = Instant::now() + Duration::from_millis(1200);
-            until("the leader has checked its log", async || (Instant::now() > checked).then_some(())).await;
+            tokio::time::sleep(Duration::from_millis(1200)).await;
         }
         for name in &names {
             consume(&client, name).await;
@@ -249,23 +254,30 @@ async fn a_long_delayed_message_does_not_keep_the_log() {
     let group = Group::start(Plan { storage, ..Plan::single() }).await;
     group.leader().await;
     let queues = QueueCount::new(4).unwrap();
-    let create = CreateTopic { name: TopicName::new("t").unwrap(), kind: TopicKind::Mixed, queues };
-    group.handle(0).propose(Command::CreateTopic(create), soon()).await.unwrap();
+    let create = CreateTopic { name: TopicName::new("later").unwrap(), kind: TopicKind::Mixed, queues };
+    for command in [create_topic("t"), Command::CreateTopic(create)] {
+        group.handle(0).propose(command, soon()).await.unwrap();
+    }
     let client = Client::plain(group.nodes[0].addresses.unwrap().client.port());
-    let mut late = message("t", "late", "it took its time");
-    let at = std::time::SystemTime::now() + Duration::from_secs(12);
-    let system = late.system_properties.as_mut().unwrap();
-    system.delivery_timestamp = Some(at.into());
-    system.message_type = mainstay_proto::rocketmq::MessageType::Delay.into();
-    client.send_ok(vec![late]).await;
+    // The first message is copied while it waits, unless the machine is slow. The second one always is.
+    for (id, seconds) in [("late", 6), ("much later", 3600)] {
+        let mut late = message("later", id, "it took its time");
+        let system = late.system_properties.as_mut().unwrap();
+        system.delivery_timestamp = Some((SystemTime::now() + Duration::from_secs(seconds)).into());
+        system.message_type = mainstay_proto::rocketmq::MessageType::Delay.into();
+        client.send_ok(vec![late]).await;
+    }
     client.receive(polling("g", "t", Duration::from_millis(1))).await;
     for number in 0..100 {
         client.send_ok(vec![message("t", &format!("m-{number}"), vec![7; 100_000])]).await;
     }
-    while consume(&client, "g").await > 0 {}
-    until("the log is truncated", async || (group.status(0).await.first.0 > 20).then_some(())).await;
+    until("the log is truncated", async || {
+        consume(&client, "g").await;
+        (group.status(0).await.first.0 > 20).then_some(())
+    })
+    .await;
     let after = until("the late message", async || {
-        let answer = client.receive(polling("g", "t", Duration::from_secs(1))).await;
+        let answer = client.receive(polling("g", "later", LONG)).await;
         answer.messages.into_iter().next()
     })
     .await;

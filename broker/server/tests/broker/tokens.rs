@@ -34,7 +34,7 @@ async fn reconnect(group: &Group, follower: usize, leader: usize) {
 
 /// The leader gets the new token at this position.
 async fn replace_while_messages_are_sent(position: usize) {
-    let group = Group::start(Plan::patient("raft")).await;
+    let group = Group::start(Plan::raft()).await;
     let leader = group.leader().await;
     prepare_topic(&group.handle(leader)).await;
     let stop = Arc::new(AtomicBool::new(false));

@@ -6,16 +6,13 @@ use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::control::{TraceMessageRequest, TracedMessage};
 use tonic::transport::Endpoint;
 
-use crate::client::{handle, message, polling};
+use crate::client::{LONG, handle, message, polling};
 use crate::{client, server};
-
-const LONG: Duration = Duration::from_secs(15);
 
 async fn trace(server: &server::Server, id: &str) -> Vec<TracedMessage> {
     let channel = Endpoint::new(format!("http://{}", server.internal())).unwrap().connect().await.unwrap();
-    let mut admin = AdminClient::new(channel);
     let request = TraceMessageRequest { message_id: id.to_owned() };
-    admin.trace_message(request).await.unwrap().into_inner().messages
+    AdminClient::new(channel).trace_message(request).await.unwrap().into_inner().messages
 }
 
 fn events(message: &TracedMessage) -> Vec<(&str, &str, &str)> {

@@ -7,7 +7,9 @@ use crate::users;
 
 async fn user(server: &Server, name: &'static str, grants: &[&str]) -> Classic {
     server.propose(users::create(name, users::rights(grants))).await;
-    Classic { user: Some(name), ..Classic::connect(server.classic()).await }
+    let mut client = Classic::connect(server.classic()).await;
+    client.user = Some(name);
+    client
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,7 +35,7 @@ async fn every_request_but_a_route_needs_a_signature_and_a_right() {
         for client in [&mut anonymous, &mut only_group] {
             assert_eq!(client.call(request.clone()).await.code, NO_PERMISSION, "{request:?}");
         }
-        owner.ok(request).await;
+        owner.once(request).await;
     }
     for request in [
         heartbeat("a"),

@@ -1,16 +1,13 @@
 //! Classic and gRPC clients on the same topics and consumer groups.
 
 use std::io::Read;
-use std::time::Duration;
 
 use flate2::Compression;
 use flate2::read::{GzEncoder, ZlibEncoder};
 use mainstay_proto::rocketmq::{Code, Encoding};
 
 use super::*;
-use crate::client::{self, Client, polling};
-
-const WAIT: Duration = Duration::from_secs(5);
+use crate::client::{self, Client, LONG, polling};
 
 fn all(mut encoder: impl Read) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -26,14 +23,14 @@ async fn each_protocol_reads_the_compressed_messages_of_the_other() {
     let lz4 = b"\x04\x22\x4d\x18\x60\x40\x82\x02\0\0\x80hi\0\0\0\0".to_vec();
     for (flag, body) in [(1, zlib(b"hi")), (257, lz4), (513, b"\x28\xb5\x2f\xfd\x20\x02\x11\0\0hi".to_vec())]
     {
-        classic.ok(set(send(body, "TAGS=a,KEYS=k,own=1,WAIT=true"), "f", flag)).await;
-        let message = grpc.receive(polling("other", "t", WAIT)).await.messages.remove(0);
+        classic.once(set(send(body, "TAGS=a,KEYS=k,own=1,WAIT=true"), "f", flag)).await;
+        let message = grpc.receive(polling("other", "t", LONG)).await.messages.remove(0);
         let system = message.system_properties.unwrap();
         assert_eq!((&message.body[..], system.tag(), system.keys[0].as_str()), (&b"hi"[..], "a", "k"));
         assert_eq!(message.user_properties, [("own".to_owned(), "1".to_owned())].into());
     }
-    classic.ok(set(send(zlib(&vec![0; 5 << 20]), ""), "f", 1)).await;
-    let bomb = grpc.receive(polling("other", "t", WAIT)).await.messages.remove(0);
+    classic.once(set(send(zlib(&vec![0; 5 << 20]), ""), "f", 1)).await;
+    let bomb = grpc.receive(polling("other", "t", LONG)).await.messages.remove(0);
     assert_eq!(bomb.user_properties["MAINSTAY_BODY_ENCODING"], "zlib");
 
     server.create_topic("one", 1).await;
@@ -52,16 +49,18 @@ async fn each_protocol_reads_the_compressed_messages_of_the_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_group_has_one_style_at_a_time_and_keeps_its_offsets() {
     let (server, mut classic) = start().await;
-    for request in [send("a", ""), send("b", ""), heartbeat("c"), commit(1)] {
+    classic.once(send("a", "")).await;
+    classic.once(send("b", "")).await;
+    for request in [heartbeat("c"), commit(1)] {
         classic.ok(request).await;
     }
-    let refused = server.client().receive(polling("g", "t", WAIT)).await.status;
+    let refused = server.client().receive(polling("g", "t", LONG)).await.status;
     assert!(
         refused.code() == Code::Forbidden && refused.message.contains("classic consumers"),
         "{refused:?}"
     );
     classic.ok(on_queue(UNREGISTER_CLIENT, "t").with("clientID", "c")).await;
-    assert_eq!(server.client().receive(polling("g", "t", 4 * WAIT)).await.messages[0].body, "b");
+    assert_eq!(server.client().receive(polling("g", "t", LONG)).await.messages[0].body, "b");
     for request in [heartbeat("c"), pull("t", 1), commit(2)] {
         let refused = classic.call(request).await;
         assert!(refused.code == NO_PERMISSION && refused.remark.contains("gRPC consumers"), "{refused:?}");
@@ -73,6 +72,6 @@ async fn a_classic_dead_letter_names_its_original_topic_to_grpc_consumers() {
     let (server, mut classic) = start().await;
     let offset = log_offset(&classic.ok(send("a", "")).await);
     classic.ok(send_back(offset, -1)).await;
-    let dead = server.client().receive(polling("other", "%DLQ%g", WAIT)).await.messages.remove(0);
+    let dead = server.client().receive(polling("other", "%DLQ%g", LONG)).await.messages.remove(0);
     assert_eq!(dead.system_properties.unwrap().dead_letter_queue.unwrap().topic, "t");
 }

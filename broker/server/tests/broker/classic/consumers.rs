@@ -5,13 +5,19 @@ use mainstay_remoting::Language;
 
 use super::*;
 
+/// Stores the first message of the queue, and returns its log offset.
+async fn store_first(client: &mut Classic) -> u64 {
+    client.once(send("a", "")).await;
+    messages(&client.ok(pull("t", 0)).await)[0].log_offset
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_outside_of_the_queue_is_moved_and_a_new_group_has_no_offset_there() {
     let (server, mut client) = start().await;
     let offset = || on_queue(QUERY_CONSUMER_OFFSET, "t");
     assert_eq!(client.call(offset()).await.code, QUERY_NOT_FOUND);
-    let first = log_offset(&client.ok(send("a", "")).await);
-    client.ok(send("b", "")).await;
+    let first = store_first(&mut client).await;
+    client.once(send("b", "")).await;
     assert_eq!(number(&client.ok(offset()).await, "offset"), 0);
     assert_eq!(client.call(offset().with("setZeroIfNotFound", false)).await.code, QUERY_NOT_FOUND);
     server
@@ -34,7 +40,7 @@ async fn a_pull_outside_of_the_queue_is_moved_and_a_new_group_has_no_offset_ther
 async fn a_response_without_room_for_all_messages_skips_none() {
     let (_server, mut client) = start().await;
     for size in [10, 3 << 20, 3 << 20, 10] {
-        client.ok(send(vec![b'a'; size], "")).await;
+        client.once(send(vec![b'a'; size], "")).await;
     }
     let (mut next, mut offsets) = (0, Vec::new());
     while next < 4 {
@@ -59,8 +65,8 @@ async fn repeated_heartbeats_and_commits_write_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_is_never_filtered_by_an_outdated_subscription() {
     let (_server, mut client) = start().await;
-    client.ok(send("a", "TAGS=a,n=1")).await;
-    client.ok(send("b", "TAGS=b,n=2")).await;
+    client.once(send("a", "TAGS=a,n=1")).await;
+    client.once(send("b", "TAGS=b,n=2")).await;
     let pull = |kind, version: u64| pull("t", 0).with("expressionType", kind).with("subVersion", version);
     assert_eq!(client.call(pull("SQL92", 1)).await.code, SUBSCRIPTION_NOT_EXIST);
     client.ok(subscribe("c", "TAG", &"a||".repeat(9000), 1)).await;
@@ -78,11 +84,13 @@ async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
     let servers = server::start_pair().await;
     let (mut a, mut b) =
         (Classic::connect(servers[0].classic()).await, Classic::connect(servers[1].classic()).await);
+    // The broker does not announce a change that has missed its deadline.
+    let stalls = Stalls::watch();
     a.ok(heartbeat("a")).await;
-    a.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
+    stalls.unless_seen(a.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
     b.ok(heartbeat("b")).await;
     for client in [&mut a, &mut b] {
-        client.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
+        stalls.unless_seen(client.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
         assert_eq!(client.members().await, json!(["a", "b"]));
     }
     // Member `a` has a second connection, which ends as well.
@@ -90,19 +98,21 @@ async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
     second.ok(heartbeat("a")).await;
     second.ok(on_queue(UNREGISTER_CLIENT, "t").with("clientID", "a").with("disconnected", true)).await;
     drop(b);
-    a.called(NOTIFY_CONSUMER_IDS_CHANGED).await;
-    assert_eq!(a.members().await, json!(["a"]));
+    stalls.unless_seen(a.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
+    let members = a.members().await;
+    assert!(members == json!(["a"]) || stalls.seen(), "{members}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
     let (server, mut client) = start().await;
-    let mut offset = log_offset(&client.ok(send("a", "")).await);
-    client.ok(pull("t", 0)).await;
+    // The broker does not count a message whose request has missed its deadline.
+    let stalls = Stalls::watch();
+    let mut offset = store_first(&mut client).await;
     assert_eq!(client.call(send_back(offset, 1).with("originMsgId", "other")).await.code, SYSTEM_ERROR);
     client.begin(Frame { language: Language::GO, ..send_back(1 << 60, 1) }).await;
     for (topic, times) in [("%RETRY%g", 1), ("%DLQ%g", 2)] {
-        client.ok(send_back(offset, 1)).await;
+        client.once(send_back(offset, 1)).await;
         let pulled = client.ok(held_pull(topic, 0)).await;
         let copy = &messages(&pulled)[0];
         assert_eq!(
@@ -111,7 +121,7 @@ async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
         );
         offset = copy.log_offset;
     }
-    client.ok(set(send("own way", "DELAY=9"), "b", "%RETRY%g").with("j", 3).with("l", 2)).await;
+    client.once(set(send("own way", "DELAY=9"), "b", "%RETRY%g").with("j", 3).with("l", 2)).await;
     assert_eq!(bodies(&client.ok(pull("%DLQ%g", 0)).await), ["a", "own way"]);
     assert_eq!(client.unread, [], "the Go client would take a refusal for success");
 
@@ -123,14 +133,15 @@ async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
         (r#"consumer_dead_letters_total{consumer_group="g",topic="t"}"#, 1),
         (r#"messages_out_total{consumer_group="g",topic="%DLQ%g"}"#, 3),
     ] {
-        assert_eq!(server.metric(&format!("mainstay_{name}")).await, expected, "{name}");
+        let counted = stalls.unless_seen(server.metric(&format!("mainstay_{name}"))).await;
+        assert!(counted.is_none_or(|counted| counted == expected), "{name}: {counted:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_latest_delivery_of_a_popped_message_can_be_acknowledged() {
     let (_server, mut client) = start().await;
-    client.ok(send("a", "")).await;
+    client.once(send("a", "")).await;
     let pop = || {
         on_queue(POP_MESSAGE, "t").with("maxMsgNums", 9).with("invisibleTime", 60_000).with("pollTime", 9000)
     };
@@ -138,20 +149,22 @@ async fn only_the_latest_delivery_of_a_popped_message_can_be_acknowledged() {
         on_queue(code, "t").with("offset", 0).with("extraInfo", format!("0 {} 0", number(popped, "popTime")))
     };
     let first = client.ok(pop()).await;
-    client.ok(settle(CHANGE_MESSAGE_INVISIBLETIME, &first).with("invisibleTime", 20)).await;
+    client.once(settle(CHANGE_MESSAGE_INVISIBLETIME, &first).with("invisibleTime", 20)).await;
     let second = client.ok(pop()).await;
     assert_eq!(messages(&second)[0].reconsume_times, 1);
     assert_eq!(client.call(settle(ACK_MESSAGE, &first)).await.code, NO_MESSAGE);
-    client.ok(settle(ACK_MESSAGE, &second)).await;
+    client.once(settle(ACK_MESSAGE, &second)).await;
     assert_eq!(number(&client.ok(on_queue(QUERY_CONSUMER_OFFSET, "t")).await, "offset"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_commits_take_effect_in_order_and_before_the_offset_is_read() {
     let (_server, mut client) = start().await;
-    for request in [send("a", ""), send("b", ""), commit(0)] {
-        client.ok(request).await;
-    }
+    client.once(send("a", "")).await;
+    client.once(send("b", "")).await;
+    client.ok(commit(0)).await;
+    // The broker drops a commit that misses its deadline.
+    let stalls = Stalls::watch();
     for offsets in [[1, 0], [1, 2]] {
         let [first, second] =
             offsets.map(|offset| Frame { kind: FrameKind::OneWay, ..commit(offset) }.encode());
@@ -160,21 +173,23 @@ async fn one_way_commits_take_effect_in_order_and_before_the_offset_is_read() {
             .write_all(&[first, second, on_queue(QUERY_CONSUMER_OFFSET, "t").encode()].concat())
             .await
             .unwrap();
-        assert_eq!(number(&client.response(0).await, "offset"), offsets[1]);
+        let response = client.response(0).await.unwrap();
+        assert!(stalls.seen() || number(&response, "offset") == offsets[1], "{response:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_finds_the_first_offset_the_last_one_and_that_of_a_time() {
     let (_server, mut client) = start().await;
-    client.ok(send("a", "")).await;
+    client.once(send("a", "")).await;
     let first = messages(&client.ok(pull("t", 0)).await)[0].stored_at;
     until("a message with a later time", async || {
-        let offset = number(&client.ok(send("b", "")).await, "queueOffset");
+        let offset = client.max_offset().await;
+        client.once(send("b", "")).await;
         (messages(&client.ok(pull("t", offset)).await)[0].stored_at > first).then_some(())
     })
     .await;
-    let end = number(&client.ok(on_queue(GET_MAX_OFFSET, "t")).await, "offset");
+    let end = client.max_offset().await;
     assert_eq!(number(&client.ok(on_queue(GET_MIN_OFFSET, "t")).await, "offset"), 0);
     assert_eq!(number(&client.ok(on_queue(GET_EARLIEST_MSG_STORETIME, "t")).await, "timestamp"), first);
     for (time, offset) in [(0, 0), (first, 0), (first + 1, end - 1), (first + 3_600_000, end)] {

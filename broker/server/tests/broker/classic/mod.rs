@@ -1,7 +1,8 @@
-//! The classic protocol, frame by frame. This module has a client and its requests, for topic `t` and group `g`.
+//! The classic protocol, frame by frame. This module has the requests, for topic `t` and group `g`.
 
 mod access;
 mod both_protocols;
+mod client;
 mod connections;
 mod consumers;
 mod external;
@@ -19,81 +20,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::server::{self, Server};
+use self::client::Classic;
+use crate::server::{self, Server, Stalls};
 use crate::support::{soon, until};
-
-struct Classic {
-    stream: TcpStream,
-    opaque: i32,
-    unread: Vec<Frame>,
-    user: Option<&'static str>,
-}
-
-impl Classic {
-    async fn connect(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).await.unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self { stream, opaque: 0, unread: Vec::new(), user: None }
-    }
-
-    /// Returns the request's opaque.
-    async fn begin(&mut self, mut frame: Frame) -> i32 {
-        self.opaque += 1;
-        if let Some(user) = self.user {
-            frame.fields.push(signature::ACCESS_KEY, user);
-            frame.fields.push(signature::SIGNATURE, signature::sign(&frame, crate::users::SECRET));
-        }
-        self.stream.write_all(&Frame { opaque: self.opaque, ..frame }.encode()).await.unwrap();
-        self.opaque
-    }
-
-    async fn next(&mut self, is_wanted: impl Fn(&Frame) -> bool) -> Frame {
-        loop {
-            if let Some(at) = self.unread.iter().position(&is_wanted) {
-                return self.unread.remove(at);
-            }
-            let length = tokio::time::timeout_at(soon().into(), self.stream.read_u32())
-                .await
-                .expect("a frame in time")
-                .unwrap();
-            let mut frame = length.to_be_bytes().to_vec();
-            (&mut self.stream).take(length.into()).read_to_end(&mut frame).await.unwrap();
-            self.unread.push(Frame::decode(&frame.into()).unwrap());
-        }
-    }
-
-    async fn response(&mut self, opaque: i32) -> Frame {
-        self.next(|frame| frame.kind == FrameKind::Response && frame.opaque == opaque).await
-    }
-
-    /// The next request of the broker with this code.
-    async fn called(&mut self, code: i32) -> Frame {
-        self.next(|frame| frame.kind != FrameKind::Response && frame.code == code).await
-    }
-
-    async fn call(&mut self, frame: Frame) -> Frame {
-        let opaque = self.begin(frame).await;
-        self.response(opaque).await
-    }
-
-    async fn ok(&mut self, frame: Frame) -> Frame {
-        let (code, response) = (frame.code, self.call(frame).await);
-        assert_eq!(response.code, SUCCESS, "request {code}: {}", response.remark);
-        response
-    }
-
-    async fn json(&mut self, frame: Frame) -> Value {
-        serde_json::from_slice(&self.ok(frame).await.body).unwrap()
-    }
-
-    async fn members(&mut self) -> Value {
-        self.json(on_queue(GET_CONSUMER_LIST_BY_GROUP, "t")).await["consumerIdList"].take()
-    }
-
-    async fn locks(&mut self, client: &str) -> bool {
-        self.json(lock(LOCK_BATCH_MQ, client)).await["lockOKMQSet"] != json!([])
-    }
-}
 
 /// A broker with the topic, and a client of it.
 async fn start() -> (Server, Classic) {

@@ -1,15 +1,32 @@
 //! A client for tests of the client API, with minimal valid requests.
 
-use std::time::Duration;
+mod repeat;
+
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mainstay_checker::timing;
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::*;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::support::{TIMEOUT, soon};
+
+pub(crate) use repeat::{final_code, is_transient, repeatable};
+
 pub(crate) const CLIENT_ID: &str = "test@1";
+
+/// For a poll that expects no message, or only messages that are ready.
+pub(crate) const SHORT: Duration = Duration::from_millis(100);
+/// For a poll that waits for a message. The broker allows no longer one.
+pub(crate) const LONG: Duration = Duration::from_secs(20);
+/// Three freezes of the machine. A call that is answered sooner has waited neither for a [`LONG`] poll nor for its own
+/// deadline, which the broker limits to 30 s.
+pub(crate) const EARLY: Duration = Duration::from_secs(15);
+/// A little below the second that the broker allows a short poll for creating its consumer group.
+const SHORTEST_DEADLINE: Duration = Duration::from_millis(900);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
@@ -58,7 +75,7 @@ impl Client {
             let date = prost_types::Timestamp::from(std::time::SystemTime::now()).to_string();
             sign(&mut request, access_key, secret_key, &date);
         }
-        request.set_timeout(Duration::from_secs(10));
+        request.set_timeout(TIMEOUT);
         request
     }
 
@@ -67,16 +84,33 @@ impl Client {
         self.grpc.clone().send_message(request).await.unwrap().into_inner()
     }
 
-    /// Sends messages and expects success.
+    /// Sends messages and expects success. A freeze of the machine may break the connection between two brokers, so a
+    /// slow failure is repeated.
     pub(crate) async fn send_ok(&self, messages: Vec<Message>) -> SendMessageResponse {
-        let answer = self.send(messages).await;
+        let began = Instant::now();
+        let mut answer = self.send(messages.clone()).await;
+        if answer.entries.iter().any(|entry| is_late(code(&entry.status), began)) {
+            answer = self.send(messages).await;
+        }
         assert_eq!(code(&answer.status), Code::Ok, "{answer:?}");
         answer
     }
 
+    /// Repeats a poll that has run out of time. A short poll has short deadlines, which a frozen machine exceeds.
     pub(crate) async fn receive(&self, request: ReceiveMessageRequest) -> Received {
-        let mut request = self.request(request);
-        request.set_timeout(Duration::from_secs(25));
+        let deadline = soon();
+        loop {
+            let began = Instant::now();
+            let received = self.receive_once(request.clone()).await;
+            if !is_late(received.status.code(), began) {
+                return received;
+            }
+            assert!(Instant::now() < deadline, "{received:?}");
+        }
+    }
+
+    async fn receive_once(&self, request: ReceiveMessageRequest) -> Received {
+        let request = self.request(request);
         let mut stream = self.grpc.clone().receive_message(request).await.unwrap().into_inner();
         let first = stream.message().await.unwrap().unwrap().content.unwrap();
         let Content::Status(status) = first else { panic!("the stream begins with {first:?}") };
@@ -135,6 +169,11 @@ impl Client {
     }
 }
 
+/// Whether a slow machine explains this code for a call that began at `began`. In the benchmark, it explains nothing.
+fn is_late(code: Code, began: Instant) -> bool {
+    is_transient(code) && began.elapsed() >= SHORTEST_DEADLINE && !timing::is_measured()
+}
+
 /// Signs a call with this date.
 pub(crate) fn sign<T>(request: &mut Request<T>, access_key: &str, secret_key: &str, date: &str) {
     let header = mainstay_proto::signature::sign(access_key, secret_key, date);
@@ -167,7 +206,7 @@ pub(crate) fn tagged(topic: &str, id: &str, tag: &str) -> Message {
     message
 }
 
-/// Receives up to 32 messages of any tag, with a visibility timeout of 30 s. Polls for up to `wait`.
+/// Receives up to 32 messages of any tag, which stay invisible for longer than a test runs. Polls for up to `wait`.
 pub(crate) fn polling(group: &str, topic: &str, wait: Duration) -> ReceiveMessageRequest {
     ReceiveMessageRequest {
         group: Some(resource(group)),
@@ -177,7 +216,7 @@ pub(crate) fn polling(group: &str, topic: &str, wait: Duration) -> ReceiveMessag
             expression: "*".to_owned(),
         }),
         batch_size: 32,
-        invisible_duration: Some(Duration::from_secs(30).try_into().unwrap()),
+        invisible_duration: Some(Duration::from_secs(600).try_into().unwrap()),
         auto_renew: false,
         long_polling_timeout: Some(wait.try_into().unwrap()),
         attempt_id: None,

@@ -9,16 +9,13 @@ use mainstay_proto::rocketmq::telemetry_command::Command as Telemetry;
 use mainstay_proto::rocketmq::*;
 use tonic::Request;
 
-use crate::client::{Client, code, handle, ids, message, polling, resource, sign};
+use crate::client::{Client, LONG, SHORT, code, handle, ids, message, polling, resource, sign};
 use crate::server;
 use crate::server::Server;
+use crate::support::until;
 use crate::users::{
     NEW_SECRET, SECRET, admin, change_rights, change_secret, create, delete, rights, with_auth,
 };
-
-const SHORT: Duration = Duration::from_millis(100);
-const LONG: Duration = Duration::from_secs(15);
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A broker with authentication, the topic `t`, and a user with these grants.
 async fn start(user: &str, grants: &[&str]) -> Server {
@@ -53,7 +50,7 @@ async fn a_user_can_do_what_is_granted() {
     ann.send_ok(vec![message("t", "m1", "x")]).await;
     let received = ann.receive(polling("g", "t", LONG)).await;
     assert_eq!(ids(&received.messages), ["m1"]);
-    let changed = ann.change("g", "t", handle(&received.messages[0]), Duration::from_secs(10)).await;
+    let changed = ann.change("g", "t", handle(&received.messages[0]), Duration::from_secs(600)).await;
     assert_eq!(code(&changed.status), Code::Ok, "{changed:?}");
     let acknowledged = ann.acknowledge("g", "t", &[&changed.receipt_handle]).await;
     assert_eq!(code(&acknowledged.status), Code::Ok, "{acknowledged:?}");
@@ -348,19 +345,13 @@ async fn every_broker_group_knows_the_users_and_forwarded_calls_are_not_checked_
     first.create_topic("t", 1).await;
     first.propose(create("ann", rights(&["publish,subscribe:topic:t", "subscribe:group:g"]))).await;
     let ann = second.client().signed("ann", SECRET);
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    loop {
-        let sent = ann.send(vec![message("t", "m", "x")]).await;
-        match code(&sent.status) {
-            Code::Ok => break,
-            // The second broker group has not received the user yet.
-            Code::Unauthorized => assert!(std::time::Instant::now() < deadline),
-            other => panic!("{other:?}: {sent:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let sent = until("the second broker group has received the user", async || {
+        Some(ann.send(vec![message("t", "m", "x")]).await)
+            .filter(|sent| code(&sent.status) != Code::Unauthorized)
+    })
+    .await;
+    assert_eq!(code(&sent.status), Code::Ok, "{sent:?}");
     let refused = second.client().send(vec![message("t", "n", "x")]).await;
     assert_eq!(code(&refused.status), Code::Unauthorized);
-    first.stop().await;
-    second.stop().await;
+    server::stop_pair([first, second]).await;
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use mainstay_checker::timing;
 use mainstay_messaging::TopicKind;
 use mainstay_proto::rocketmq::settings::PubSub;
 use mainstay_proto::rocketmq::telemetry_command::Command as Telemetry;
@@ -10,14 +11,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::client::{Client, code, handle, ids, message, polling, resource};
+use crate::client::{Client, LONG, code, handle, ids, message, polling, resource};
 use crate::server;
 use crate::server::Server;
+use crate::support::TIMEOUT;
 use crate::users::{NEW_SECRET, SECRET, admin, change_secret, create, delete, rights, with_auth};
 
-/// Maximum time for every wait.
-const TIMEOUT: Duration = Duration::from_secs(20);
-const LONG: Duration = Duration::from_secs(15);
 /// Longer than the visibility timeout of a released message.
 const REDELIVERY_TIME: Duration = Duration::from_secs(4);
 const SHARED: &str = "shared@1";
@@ -167,25 +166,28 @@ async fn a_user_cannot_keep_the_client_of_another_user_alive() {
     let started = Instant::now();
     let _open = Stream::open(&ben).await;
     let admin = admin(&server);
-    let again = loop {
-        let received = admin.receive(polling("g", "t", LONG)).await;
-        if !received.messages.is_empty() {
-            break received.messages;
-        }
-        assert!(started.elapsed() < Duration::from_secs(50), "the message was not released");
-    };
+    let again = admin.consume_many(polling("g", "t", LONG), 1).await;
     assert_eq!(ids(&again), ["m"]);
+    // A silent client counts as dead after 25 to 30 s. The visibility timeout ends after 60 s.
+    assert!(started.elapsed() < Duration::from_secs(50), "the message was not released");
     drop(ann);
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_can_terminate_its_own_client() {
+async fn a_user_can_terminate_its_own_client_and_its_message_is_released_in_time() {
     let (server, ann, _ben, _handle) = client_with_message().await;
     let end = ann.request(NotifyClientTerminationRequest { group: None });
     let answer = ann.grpc.clone().notify_client_termination(end).await.unwrap().into_inner();
     assert_eq!(code(&answer.status), Code::Ok);
-    let again = admin(&server).receive(polling("g", "t", REDELIVERY_TIME)).await;
-    assert_eq!(ids(&again.messages), ["m"], "released at once");
+    let terminated = Instant::now();
+    let again = admin(&server).receive(polling("g", "t", LONG)).await;
+    assert_eq!(ids(&again.messages), ["m"], "released before the client counts as dead");
+    timing::record(
+        "signed consumer terminated",
+        "time until redelivery",
+        terminated.elapsed(),
+        REDELIVERY_TIME,
+    );
     server.stop().await;
 }

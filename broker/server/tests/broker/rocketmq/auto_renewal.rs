@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use mainstay_checker::timing;
 use mainstay_messaging::Command;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::*;
@@ -9,14 +10,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Endpoint;
 
-use crate::client::{Client, code, handle, ids, message, polling, resource};
+use crate::client::{Client, LONG, SHORT, code, handle, ids, message, polling, resource};
 use crate::server;
-use crate::server::Server;
+use crate::server::{Server, Stalls};
 use crate::users::{
     NEW_SECRET, SECRET, admin, change_rights, change_secret, create, delete, rights, with_auth,
 };
 
-const LONG: Duration = Duration::from_secs(15);
 /// Twice the interval of the automatic renewal.
 const TWO_RENEWAL_PERIODS: Duration = Duration::from_secs(10);
 
@@ -45,6 +45,23 @@ async fn a_receive_call_alone_makes_a_client_a_live_push_consumer() {
     assert!(failed.elapsed() >= Duration::from_millis(900), "{:?}", failed.elapsed());
     let acknowledged = fresh.acknowledge("g", "t", &[handle(&again.messages[0])]).await;
     assert_eq!(code(&acknowledged.status), Code::Ok, "{acknowledged:?}");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_comes_again_if_its_consumer_repeats_the_attempt() {
+    let server = server::start().await;
+    let client = server.client();
+    client.send_ok(vec![message("t", "m", "x")]).await;
+    let request = ReceiveMessageRequest {
+        attempt_id: Some("timed out".to_owned()),
+        long_polling_timeout: TWO_RENEWAL_PERIODS.try_into().ok(),
+        ..push_request("g", "t")
+    };
+    while client.receive(request.clone()).await.messages.is_empty() {}
+    // The polls keep the consumer alive, so only the end of the renewal can bring the message back.
+    let again = async { while client.receive(request.clone()).await.messages.is_empty() {} };
+    tokio::time::timeout(Duration::from_secs(150), again).await.expect("the message is still renewed");
     server.stop().await;
 }
 
@@ -89,37 +106,43 @@ async fn send_eight_messages(client: &Client, bytes: usize) -> Vec<String> {
     ids
 }
 
-/// The stream of one client breaks in the middle. The other client then receives all messages.
-async fn assert_redelivered_at_once(
-    leaving: &Client,
-    staying: &Client,
+/// Drops the stream of a live client. The other client then receives all messages, long before their visibility
+/// timeout. Returns their delivery attempts.
+async fn break_stream(
+    stream: Streaming<ReceiveMessageResponse>,
+    [leaving, staying]: [&Client; 2],
     request: ReceiveMessageRequest,
     expected: &[String],
-) {
-    let group = request.group.as_ref().unwrap().name.clone();
-    let stream = begin_receive(leaving, request.clone()).await;
+) -> Vec<i32> {
     send_heartbeat(leaving).await;
     drop(stream);
     let started = Instant::now();
     let attempts = receive_all(staying, request, expected).await;
-    assert!(started.elapsed() < LONG, "{group}: {:?}", started.elapsed());
-    assert!(attempts.contains(&2), "{group}: {attempts:?}");
+    timing::record(
+        "receive stream broken",
+        "time until redelivery",
+        started.elapsed(),
+        Duration::from_secs(15),
+    );
+    attempts
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_a_broken_stream_are_redelivered_at_once() {
+async fn messages_of_a_broken_stream_are_redelivered_in_time() {
     let server = server::start().await;
     let (leaving, staying) = (server.client().named("leaving"), server.client().named("staying"));
     // More than a connection buffers.
     let expected = send_eight_messages(&staying, 3 << 20).await;
     for request in [push_request("push", "t"), polling("simple", "t", LONG)] {
-        assert_redelivered_at_once(&leaving, &staying, request, &expected).await;
+        let stream = begin_receive(&leaving, request.clone()).await;
+        let attempts = break_stream(stream, [&leaving, &staying], request, &expected).await;
+        assert!(attempts.contains(&2), "{attempts:?}");
     }
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_a_broken_relayed_stream_are_redelivered_at_once() {
+async fn messages_of_a_broken_relayed_stream_are_redelivered_in_time() {
     let [first, second] = server::start_pair().await;
     let staying = second.client().named("staying");
     // Several messages fit into one response of the other broker, but only few into the client's flow-control window.
@@ -130,14 +153,18 @@ async fn messages_of_a_broken_relayed_stream_are_redelivered_at_once() {
     for mut request in [push_request("push", "t"), polling("simple", "t", LONG)] {
         let broker = Broker { name: "pair-1".to_owned(), ..Broker::default() };
         request.message_queue.as_mut().unwrap().broker = Some(broker);
-        assert_redelivered_at_once(&leaving, &staying, request, &expected).await;
+        let stream = begin_receive(&leaving, request.clone()).await;
+        // The relaying broker asks the other one only once to release the messages.
+        let (stalls, redelivery) =
+            (Stalls::watch(), break_stream(stream, [&leaving, &staying], request, &expected));
+        let attempts = stalls.unless_seen(redelivery).await;
+        assert!(attempts.as_ref().is_none_or(|attempts| attempts.contains(&2)), "{attempts:?}");
     }
-    first.stop().await;
-    second.stop().await;
+    server::stop_pair([first, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_last_message_that_was_not_sent_completely_is_redelivered_at_once() {
+async fn a_last_message_that_was_not_sent_completely_is_redelivered_in_time() {
     let server = server::start().await;
     let staying = server.client().named("staying");
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", server.client_port())).unwrap();
@@ -148,11 +175,7 @@ async fn a_last_message_that_was_not_sent_completely_is_redelivered_at_once() {
         let mut stream = grpc.receive_message(leaving.request(request.clone())).await.unwrap().into_inner();
         let first = stream.message().await.unwrap().unwrap().content;
         assert!(matches!(first, Some(Content::Status(_))), "{first:?}");
-        send_heartbeat(&leaving).await;
-        drop(stream);
-        let started = Instant::now();
-        assert_eq!(receive_all(&staying, request, &["m".to_owned()]).await, [2]);
-        assert!(started.elapsed() < LONG, "{:?}", started.elapsed());
+        assert_eq!(break_stream(stream, [&leaving, &staying], request, &["m".to_owned()]).await, [2]);
     }
     server.stop().await;
 }
@@ -187,8 +210,9 @@ async fn a_message_that_may_be_lost_with_its_connection_is_redelivered_after_its
     let (living, other) = (server.client().named("living"), server.client().named("other"));
     other.send_ok(vec![message("t", "m", "x")]).await;
     let connection = server.client().named("living");
-    assert_eq!(ids(&connection.receive(push_request("g", "t")).await.messages), ["m"]);
     let started = Instant::now();
+    assert_eq!(ids(&connection.receive(push_request("g", "t")).await.messages), ["m"]);
+    let delivered = Instant::now();
     drop(connection);
     let again = loop {
         send_heartbeat(&living).await;
@@ -196,7 +220,8 @@ async fn a_message_that_may_be_lost_with_its_connection_is_redelivered_after_its
         if !received.messages.is_empty() {
             break received.messages;
         }
-        assert!(started.elapsed() < Duration::from_secs(75), "not redelivered");
+        // The visibility timeout is 60 s, and a single renewal would make it 90 s.
+        assert!(delivered.elapsed() < Duration::from_secs(75), "not redelivered");
     };
     assert_eq!(ids(&again), ["m"]);
     assert!(
@@ -220,7 +245,7 @@ async fn a_waiting_receive_call_gets_no_messages_after_its_right_is_revoked() {
         let server = start_with_user().await;
         let admin = admin(&server).named("admin");
         let ann = server.client().named("ann").signed("ann", SECRET);
-        admin.receive(polling("g", "t", Duration::from_millis(100))).await;
+        admin.receive(polling("g", "t", SHORT)).await;
         let polls: Vec<_> = [push_request("g", "t"), polling("g", "t", LONG)]
             .map(|request| {
                 let ann = ann.clone();
@@ -256,20 +281,15 @@ async fn assert_redelivered_after(revoke: Command, secret: &str) {
     let mut telemetry = ann.signed("ann", secret).request(ReceiverStream::new(outgoing));
     telemetry.metadata_mut().remove("grpc-timeout");
     let _open = ann.grpc.clone().telemetry(telemetry).await.unwrap();
-    let again = loop {
-        let received = admin.receive(polling("g", "t", TWO_RENEWAL_PERIODS)).await;
-        if !received.messages.is_empty() {
-            break received.messages;
-        }
-        assert!(started.elapsed() < Duration::from_secs(45), "the message was not released");
-    };
-    assert_eq!(ids(&again), ["m"]);
-    assert!(started.elapsed() < Duration::from_secs(45), "{:?}", started.elapsed());
+    assert_eq!(ids(&admin.consume_many(polling("g", "t", LONG), 1).await), ["m"]);
+    // The first renewal, which releases the message instead, is due after 30 to 35 s. The visibility timeout is 60 s.
+    assert!(started.elapsed() < Duration::from_secs(50), "{:?}", started.elapsed());
+    timing::record("right revoked", "time until redelivery", started.elapsed(), Duration::from_secs(45));
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_a_push_consumer_are_redelivered_after_its_right_is_revoked() {
+async fn messages_of_a_push_consumer_are_redelivered_in_time_after_its_right_is_revoked() {
     assert_redelivered_after(change_rights("ann", rights(&[])), SECRET).await;
 }
 

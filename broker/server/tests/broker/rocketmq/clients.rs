@@ -2,9 +2,10 @@
 //! TLS.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
+use mainstay_checker::timing;
 use mainstay_proto::rocketmq::telemetry_command::Command;
 use mainstay_proto::rocketmq::*;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -16,8 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 use tower::service_fn;
 
-use crate::client::{Client, code, message, polling, resource};
+use crate::client::{Client, EARLY, LONG, code, message, polling, resource};
 use crate::server;
+use crate::support::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_route_has_every_queue_with_the_address_that_the_client_used() {
@@ -72,7 +74,7 @@ async fn a_client_may_have_several_streams_that_answer_settings_and_stay_open() 
         let request = client.request(ReceiverStream::new(outgoing));
         // The client has not sent anything yet, so the server has to send the headers first.
         let opening = client.grpc.clone();
-        let opened = tokio::time::timeout(Duration::from_secs(5), async move {
+        let opened = tokio::time::timeout(TIMEOUT, async move {
             let mut opening = opening;
             opening.telemetry(request).await.unwrap().into_inner()
         });
@@ -102,7 +104,7 @@ async fn a_client_may_have_several_streams_that_answer_settings_and_stay_open() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_streams_and_polls_do_not_delay_a_shutdown() {
+async fn a_broker_with_open_streams_and_polls_stops_in_time() {
     let server = server::start().await;
     let client = server.client();
     let (_commands, outgoing) = tokio::sync::mpsc::channel(4);
@@ -111,14 +113,24 @@ async fn open_streams_and_polls_do_not_delay_a_shutdown() {
     let poll = tokio::spawn({
         let client = client.clone();
         async move {
-            let request = client.request(polling("g", "t", Duration::from_secs(20)));
+            let request = client.request(polling("g", "t", LONG));
             drop(client.grpc.clone().receive_message(request).await);
         }
     });
     server.until_polls_wait(1).await;
-    tokio::time::timeout(Duration::from_secs(10), server.stop()).await.expect("stops in time");
-    tokio::time::timeout(Duration::from_secs(10), incoming.message()).await.expect("the stream ends").ok();
-    tokio::time::timeout(Duration::from_secs(10), poll).await.expect("the poll ends").unwrap();
+    let stopping = Instant::now();
+    let ended = async {
+        server.stop().await;
+        drop(incoming.message().await);
+        poll.await.unwrap();
+    };
+    tokio::time::timeout(EARLY, ended).await.expect("the broker does not wait for the stream or the poll");
+    timing::record(
+        "broker stopped",
+        "time until streams and polls end",
+        stopping.elapsed(),
+        Duration::from_secs(10),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,14 +230,14 @@ async fn the_client_port_accepts_tls_and_plaintext_and_survives_other_data() {
     tls.send_ok(vec![message("t", "2", vec![2; 1 << 20])]).await;
     let mut found = Vec::new();
     while found.len() < 2 {
-        let received = tls.receive(polling("g", "t", Duration::from_secs(15))).await;
+        let received = tls.receive(polling("g", "t", LONG)).await;
         assert_eq!(received.status.code(), Code::Ok);
         found.extend(received.messages);
     }
     assert!(found.iter().all(|message| message.body.len() == 1 << 20));
 
     let mut answer = Vec::new();
-    let closed = tokio::time::timeout(Duration::from_secs(20), broken.read_to_end(&mut answer)).await;
+    let closed = tokio::time::timeout(TIMEOUT, broken.read_to_end(&mut answer)).await;
     assert!(closed.is_ok(), "a broken handshake is closed");
     drop(silent);
     server.stop().await;

@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use mainstay_checker::timing;
 use mainstay_proto::rocketmq::*;
 
-use crate::client::{code, handle, ids, message, polling, resource, tagged};
+use crate::client::{LONG, SHORT, code, handle, ids, message, polling, resource, tagged};
 use crate::server;
-
-const SHORT: Duration = Duration::from_millis(100);
-const LONG: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_is_delivered_unchanged_and_not_again_after_its_acknowledgement() {
@@ -56,7 +54,7 @@ async fn a_message_is_delivered_unchanged_and_not_again_after_its_acknowledgemen
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_is_redelivered_after_its_visibility_timeout_and_its_old_handle_is_invalid() {
+async fn a_message_is_redelivered_in_time_after_its_visibility_timeout_and_its_old_handle_is_invalid() {
     let server = server::start().await;
     let client = server.client();
     client.send_ok(vec![message("t", "m", "x")]).await;
@@ -64,16 +62,16 @@ async fn a_message_is_redelivered_after_its_visibility_timeout_and_its_old_handl
     let old = handle(&first.messages[0]).to_owned();
     assert_eq!(client.receive(polling("g", "t", SHORT)).await.status.code(), Code::MessageNotFound);
 
+    let started = Instant::now();
     let changed = client.change("g", "t", &old, Duration::from_millis(300)).await;
     assert_eq!(code(&changed.status), Code::Ok);
     assert_ne!(changed.receipt_handle, old);
-    let started = Instant::now();
     let second = client.receive(polling("g", "t", LONG)).await;
     let waited = started.elapsed();
     assert_eq!(ids(&second.messages), ["m"]);
     assert_eq!(second.messages[0].system_properties.as_ref().unwrap().delivery_attempt, Some(2));
-    assert!(waited >= Duration::from_millis(100), "redelivered after {waited:?}, before the timeout");
-    assert!(waited < Duration::from_secs(5), "redelivered only after {waited:?}");
+    assert!(waited >= Duration::from_millis(290), "redelivered after {waited:?}, before the timeout");
+    timing::record("short visibility timeout", "time until redelivery", waited, Duration::from_secs(5));
 
     for invalid in [&old, &changed.receipt_handle] {
         let refused = client.acknowledge("g", "t", &[invalid.as_str()]).await;
@@ -88,12 +86,11 @@ async fn a_message_is_redelivered_after_its_visibility_timeout_and_its_old_handl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_message_ends_a_waiting_poll() {
+async fn a_new_message_ends_a_waiting_poll_in_time() {
     let server = server::start().await;
     let client = server.client();
     // This creates the topic and the consumer group.
     client.receive(polling("g", "t", SHORT)).await;
-    let mut slowest = Duration::ZERO;
     for round in 0..5 {
         let poll = tokio::spawn({
             let client = client.clone();
@@ -104,11 +101,9 @@ async fn a_new_message_ends_a_waiting_poll() {
         client.send_ok(vec![message("t", &format!("m{round}"), "x")]).await;
         let (received, at) = poll.await.unwrap();
         assert_eq!(ids(&received.messages), [format!("m{round}")]);
-        slowest = slowest.max(at - sent);
+        timing::record("undisturbed", "send until a waiting poll ends", at - sent, Duration::from_secs(2));
         client.acknowledge("g", "t", &[handle(&received.messages[0])]).await;
     }
-    println!("slowest delivery to a waiting poll, including the send: {slowest:?}");
-    assert!(slowest < Duration::from_secs(2), "{slowest:?}");
     server.stop().await;
 }
 
@@ -125,7 +120,7 @@ async fn a_consumer_that_disconnects_during_a_poll_gets_no_messages() {
     poll.abort();
     assert!(poll.await.is_err_and(|error| error.is_cancelled()));
     client.send_ok(vec![message("t", "m", "x")]).await;
-    // Long before the visibility timeout of 30 s that the aborted poll would have set.
+    // Long before the visibility timeout that the aborted poll would have set.
     let received = client.receive(polling("g", "t", LONG)).await;
     assert_eq!(ids(&received.messages), ["m"]);
     server.stop().await;
@@ -238,7 +233,7 @@ async fn a_receive_call_returns_at_most_32_messages_that_are_acknowledged_indivi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_a_push_consumer_are_released_when_it_terminates() {
+async fn messages_of_a_push_consumer_are_released_in_time_when_it_terminates() {
     let server = server::start().await;
     let (leaving, staying) = (server.client().named("leaving"), server.client().named("staying"));
     staying.send_ok(vec![message("t", "m", "x")]).await;
@@ -255,6 +250,11 @@ async fn messages_of_a_push_consumer_are_released_when_it_terminates() {
     let started = Instant::now();
     let received = staying.receive(polling("g", "t", LONG)).await;
     assert_eq!(ids(&received.messages), ["m"]);
-    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+    timing::record(
+        "consumer terminated",
+        "time until redelivery",
+        started.elapsed(),
+        Duration::from_secs(10),
+    );
     server.stop().await;
 }

@@ -1,15 +1,16 @@
 //! SQL and tag filters: which messages a consumer gets, and errors of invalid expressions.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use mainstay_checker::timing;
 use mainstay_proto::rocketmq::settings::PubSub;
 use mainstay_proto::rocketmq::*;
 
-use crate::client::{Client, code, handle, ids, message, polling, resource, tagged};
+use crate::client::{Client, LONG, SHORT, code, handle, ids, message, polling, resource, tagged};
 use crate::server;
-
-const SHORT: Duration = Duration::from_millis(100);
-const LONG: Duration = Duration::from_secs(15);
+use crate::support::{soon, until};
 
 fn with(id: &str, properties: &[(&str, &str)]) -> Message {
     let mut message = message("t", id, "body");
@@ -115,7 +116,7 @@ async fn each_consumer_of_a_group_uses_its_own_filter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_matching_message_ends_a_waiting_poll() {
+async fn only_a_matching_message_ends_a_waiting_poll_in_time() {
     let server = server::start().await;
     let client = server.client();
     client.receive(asking("g", "wanted", SHORT)).await;
@@ -134,7 +135,12 @@ async fn only_a_matching_message_ends_a_waiting_poll() {
         client.send_ok(vec![with(&id, &[("wanted", "true")])]).await;
         let received = poll.await.unwrap();
         assert_eq!(ids(&received.messages), [id]);
-        assert!(sent.elapsed() < Duration::from_secs(5), "{:?}", sent.elapsed());
+        timing::record(
+            "undisturbed",
+            "send until a filtered poll ends",
+            sent.elapsed(),
+            Duration::from_secs(5),
+        );
         client.acknowledge("g", "t", &[handle(&received.messages[0])]).await;
     }
     server.stop().await;
@@ -159,12 +165,19 @@ async fn consumers_with_the_same_filter_share_the_messages() {
     let server = server::start().await;
     let client = server.client();
     client.receive(asking("g", "TRUE", SHORT)).await;
+    let count = Arc::new(AtomicUsize::new(0));
     let consumers: Vec<_> = (0..4)
         .map(|n| {
-            let client = client.named(&format!("consumer@{n}"));
-            tokio::spawn(
-                async move { all(&client, asking("g", "half = 'left'", Duration::from_secs(2))).await },
-            )
+            let (client, count) = (client.named(&format!("consumer@{n}")), Arc::clone(&count));
+            tokio::spawn(async move {
+                let (mut found, deadline) = (Vec::new(), soon());
+                while count.load(Ordering::Relaxed) < MESSAGES / 2 && Instant::now() < deadline {
+                    let more = all(&client, asking("g", "half = 'left'", SHORT)).await;
+                    count.fetch_add(more.len(), Ordering::Relaxed);
+                    found.extend(more);
+                }
+                found
+            })
         })
         .collect();
     for start in (0..MESSAGES).step_by(20) {
@@ -246,15 +259,10 @@ async fn messages_with_other_tags_are_settled_even_if_none_matches() {
     for n in 0..20 {
         client.send_ok(vec![tagged("t", &format!("late-{n}"), "common")]).await;
     }
-    let deadline = Instant::now() + LONG / 2;
-    while lag().await != Some(0) {
-        assert!(
-            Instant::now() < deadline,
-            "messages that arrived during the poll are not settled: {:?}",
-            lag().await
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("messages that arrive during the poll are settled", async || {
+        (lag().await == Some(0)).then_some(())
+    })
+    .await;
     assert!(!poll.is_finished(), "the poll continues");
     client.send_ok(vec![tagged("t", "wanted", "rare")]).await;
     assert_eq!(ids(&poll.await.unwrap().messages), ["wanted"]);

@@ -1,17 +1,15 @@
 //! Invalid requests get a status code and a text that names the cause, never a transport error.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_messaging::{Command, DeleteGroup, DeleteTopic, GroupName, Outcome, TopicName};
 use mainstay_proto::rocketmq::*;
 use tonic::Request;
 
-use crate::client::{Client, code, handle, message, polling, resource};
+use crate::client::{Client, LONG, SHORT, code, handle, message, polling, resource};
+use crate::support::until;
 use crate::{client, server};
-
-const SHORT: Duration = Duration::from_millis(100);
-const LONG: Duration = Duration::from_secs(15);
 
 fn with(change: impl FnOnce(&mut Message, &mut SystemProperties)) -> Message {
     let mut message = message("t", "id", "x");
@@ -199,27 +197,23 @@ async fn handles_of_a_deleted_topic_or_consumer_group_are_invalid_without_a_log_
     let outcome =
         servers[0].propose(Command::DeleteTopic(DeleteTopic { name: TopicName::new("t").unwrap() })).await;
     assert_eq!(outcome, Outcome::TopicDeleted);
-    until(async || servers.iter().all(|server| server.group().metadata().topic("t").is_none())).await;
+    until("both broker groups know", async || {
+        servers.iter().all(|server| server.group().metadata().topic("t").is_none()).then_some(())
+    })
+    .await;
     assert_invalid(&servers, "t", &of_topic).await;
     let name = GroupName::new("g").unwrap();
     let outcome =
         servers[0].propose(Command::DeleteGroup(DeleteGroup { name, with_dead_letters: false })).await;
     assert_eq!(outcome, Outcome::GroupDeleted);
-    until(async || servers.iter().all(|server| server.group().metadata().group("g").is_none())).await;
+    until("both broker groups know", async || {
+        servers.iter().all(|server| server.group().metadata().group("g").is_none()).then_some(())
+    })
+    .await;
     assert_invalid(&servers, "other", &of_group).await;
     let illegal = client.acknowledge("g", "a.b", &[&of_topic[0]]).await;
     assert_eq!(code(&illegal.status), Code::IllegalTopic, "an illegal topic name has its own code");
-    for server in servers {
-        server.stop().await;
-    }
-}
-
-async fn until(holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + LONG;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "not in time");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    server::stop_pair(servers).await;
 }
 
 /// Every broker refuses every handle in every call, and none of the calls adds a log entry.

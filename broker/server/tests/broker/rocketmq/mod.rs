@@ -11,5 +11,6 @@ mod invalid_requests;
 mod limits;
 mod message_types;
 mod message_types_failover;
+mod replicas;
 mod send_errors;
 mod unused_groups;

@@ -1,10 +1,10 @@
 //! A single broker in the test process, with free ports and a temporary data folder.
 
 mod metrics;
+mod stalls;
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use mainstay_broker::config::{BrokerGroup, Config, Listen, Member};
 use mainstay_broker::host::GroupHandle;
@@ -17,12 +17,10 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use crate::client::Client;
-use crate::support::control;
+use crate::support::{TIMEOUT, control, soon, until};
 
 pub(crate) use metrics::{polls_waiting, read_metric};
-
-/// Maximum time for every wait in a test.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) use stalls::Stalls;
 
 #[derive(Debug)]
 pub(crate) struct Server {
@@ -82,6 +80,12 @@ pub(crate) async fn start_pair_with(change: impl Fn(&mut Config)) -> [Server; 2]
     servers.try_into().unwrap()
 }
 
+/// Stops the metadata group last, because it would wait for the other group's long poll for metadata.
+pub(crate) async fn stop_pair([first, second]: [Server; 2]) {
+    second.stop().await;
+    first.stop().await;
+}
+
 /// A broker group with one member.
 fn group_of_one(id: u32, member: &str, addresses: Addresses) -> BrokerGroup {
     let member = Member { name: member.to_owned(), address: addresses.internal.to_string() };
@@ -99,6 +103,9 @@ fn single(data: &TempDir) -> Config {
     let mut config = Config::single(data.path().join("data"), listen);
     // Small files start faster, because each file is written in full when it is created.
     config.storage.segment_bytes = 16 << 20;
+    // A frozen machine exceeds the defaults.
+    config.flush.timeout = TIMEOUT;
+    config.replication.ack_timeout = TIMEOUT;
     config
 }
 
@@ -196,26 +203,21 @@ impl Server {
             kind,
             queues: QueueCount::new(queues).unwrap(),
         });
-        let outcome = self.broker.group().propose(create, Instant::now() + TIMEOUT).await.unwrap();
+        let outcome = self.broker.group().propose(create, soon()).await.unwrap();
         assert_eq!(outcome, Outcome::TopicCreated { created: true });
     }
 
     /// Waits until exactly `expected` long polls wait in the broker, according to its metrics.
     pub(crate) async fn until_polls_wait(&self, expected: u64) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let waiting = polls_waiting(self.addresses.http).await;
-            if waiting == expected {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{waiting} long polls wait, expected {expected}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until(&format!("{expected} long polls wait"), async || {
+            (polls_waiting(self.addresses.http).await == expected).then_some(())
+        })
+        .await;
     }
 
     /// Writes a command to the broker's log.
     pub(crate) async fn propose(&self, command: Command) -> Outcome {
-        self.broker.group().propose(command, Instant::now() + TIMEOUT).await.unwrap()
+        self.broker.group().propose(command, soon()).await.unwrap()
     }
 
     /// Restarts the broker with its data and a new configuration.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstay_storage::{FileSystem, MemFileSystem};
 
-use super::{SHORT_RETENTION, group_with_stale_follower, until_caught_up};
+use super::{group_with_stale_follower, until_caught_up};
 use crate::support::Plan;
 
 fn damage_snapshots(fs: &MemFileSystem) {
@@ -18,17 +18,15 @@ fn damage_snapshots(fs: &MemFileSystem) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_although_the_leaders_snapshots_are_damaged() {
-    let (mut group, leader, behind) =
-        group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
+    let (mut group, leader, behind) = group_with_stale_follower(Plan::failover()).await;
     damage_snapshots(&group.nodes[leader].fs);
     group.start_node(behind).await;
-    until_caught_up(&group, behind, leader).await;
+    until_caught_up(&group, behind).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_an_intact_snapshot_does_not_start() {
-    let (mut group, leader, behind) =
-        group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
+    let (mut group, leader, behind) = group_with_stale_follower(Plan::raft()).await;
     let third = 3 - leader - behind;
     group.kill(third);
     damage_snapshots(&group.nodes[third].fs);

@@ -11,9 +11,10 @@ use mainstay_storage::{
 };
 
 use super::{
-    SHORT_RETENTION, consume, fill, group_with_divergent_leader, group_with_stale_follower, until_caught_up,
+    consume, fill, group_with_divergent_leader, group_with_stale_follower, last_batch, until_caught_up,
+    until_truncated,
 };
-use crate::support::{Group, Plan, bodies, prepare_topic, soon, until};
+use crate::support::{Group, Plan, bodies, soon, until};
 
 /// Writes the marker of a transfer that resets the log to start after `log_base`.
 pub(crate) fn write_marker(fs: &MemFileSystem, log_base: &LogBase, membership: &Membership) {
@@ -62,11 +63,10 @@ async fn integrity(group: &Group, node: usize) -> LogIntegrity {
 
 /// A group in which a follower has caught up by a snapshot transfer. Its log may contain acknowledged messages. Returns
 /// the leader and the follower.
-async fn group_after_transfer() -> (Group, usize, usize) {
-    let (mut group, leader, behind) =
-        group_with_stale_follower(Plan { storage: SHORT_RETENTION, ..Plan::raft() }).await;
+async fn group_after_transfer(plan: Plan) -> (Group, usize, usize) {
+    let (mut group, leader, behind) = group_with_stale_follower(plan).await;
     group.start_node(behind).await;
-    until_caught_up(&group, behind, leader).await;
+    until_caught_up(&group, behind).await;
     (group, leader, behind)
 }
 
@@ -92,7 +92,7 @@ async fn clearing_a_log_counts_a_data_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_marker_next_to_an_intact_log_counts_a_data_loss() {
-    let (mut group, leader, behind) = group_after_transfer().await;
+    let (mut group, leader, behind) = group_after_transfer(Plan::raft()).await;
     let membership = membership(&group, leader).await;
     let losses = integrity(&group, behind).await.losses;
     (0..3).for_each(|node| group.kill(node));
@@ -104,7 +104,7 @@ async fn a_marker_next_to_an_intact_log_counts_a_data_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_marker_at_the_log_start_offset_counts_a_data_loss() {
-    let (mut group, leader, behind) = group_after_transfer().await;
+    let (mut group, leader, behind) = group_after_transfer(Plan::raft()).await;
     let membership = membership(&group, leader).await;
     let losses = integrity(&group, behind).await.losses;
     (0..3).for_each(|node| group.kill(node));
@@ -120,8 +120,8 @@ async fn a_marker_at_the_log_start_offset_counts_a_data_loss() {
 async fn a_start_with_the_complete_log_removes_the_marker() {
     let mut group = Group::start(Plan::raft()).await;
     let leader = group.leader().await;
-    prepare_topic(&group.handle(leader)).await;
-    fill(&group.handle(leader), 0..10).await;
+    group.prepare_topic().await;
+    fill(&group, 0..10).await;
     let follower = (leader + 1) % 3;
     until("the follower has all messages", async || {
         (bodies(&group.handle(follower)).await.len() == 10).then_some(())
@@ -135,8 +135,8 @@ async fn a_start_with_the_complete_log_removes_the_marker() {
     log.close().unwrap();
     write_marker(fs, &base, &membership);
     group.start_node(follower).await;
-    fill(&group.handle(leader), 10..20).await;
-    until_caught_up(&group, follower, leader).await;
+    fill(&group, 10..20).await;
+    until_caught_up(&group, follower).await;
     group.kill(follower);
     let file =
         StateFile::open(Arc::new(group.nodes[follower].fs.clone()), Path::new("/data/refill")).unwrap();
@@ -147,7 +147,7 @@ async fn a_start_with_the_complete_log_removes_the_marker() {
 /// While the log is empty, only the marker contains the current membership.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_membership_survives_when_log_and_marker_are_cleared() {
-    let (mut group, leader, behind) = group_after_transfer().await;
+    let (mut group, leader, behind) = group_after_transfer(Plan::raft()).await;
     let first = membership(&group, leader).await;
     let later = Membership::new(first.version() + 1, Mode::Raft, first.members().to_vec()).unwrap();
     (0..3).for_each(|node| group.kill(node));
@@ -163,24 +163,15 @@ async fn the_membership_survives_when_log_and_marker_are_cleared() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_stays_available_during_a_snapshot_transfer() {
-    let (group, leader, behind) = group_after_transfer().await;
+    let (group, leader, behind) = group_after_transfer(Plan::failover()).await;
     let handle = group.handle(behind);
     assert!(handle.metadata().topic("orders").is_some());
-    let had = group.status(behind).await.applied;
     // The running follower is isolated while the other logs are truncated.
     group.network.isolate(behind).await;
-    fill(&group.handle(leader), 130..260).await;
-    consume(&group.handle(leader), 110).await;
-    let others = [leader, 3 - leader - behind];
-    until("the other logs are truncated", async || {
-        for node in others {
-            if group.status(node).await.first <= had.next() {
-                return None;
-            }
-        }
-        Some(())
-    })
-    .await;
+    let had = last_batch(&group, behind).await;
+    fill(&group, 130..260).await;
+    consume(&group, 110).await;
+    until_truncated(&group, &[leader, 3 - leader - behind], had).await;
     group.network.heal(behind);
     let (mut checks, deadline) = (0, soon());
     while group.status(behind).await.applied <= had {

@@ -1,36 +1,40 @@
 //! A broker group in one process: real brokers on loopback, each with an in-memory disk, connected by a network that
 //! tests can interrupt.
+//!
+//! Tests must pass on a machine that freezes for five seconds at any moment. So a group has long leases and timeouts,
+//! and its leader changes only when the test asks for it. [`Plan::failover`] is for tests that wait for a lease to end.
 
+mod commands;
 mod fake_leader;
+mod leader;
 mod network;
+mod plan;
 mod stall;
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use mainstay_broker::config::Config;
 use mainstay_broker::host::{GroupHandle, GroupView, Status};
 use mainstay_broker::{Addresses, Broker, BrokerError, Ports};
-use mainstay_messaging::{
-    Command, CreateGroup, CreateTopic, Delivery, DeliveryOrder, Encoding, Filter, GroupName, MessageKind,
-    Outcome, Publish, QueueCount, QueueId, QueueOffset, QueueSelection, Receive, RetryPolicy, StartPosition,
-    TopicKind, TopicName,
-};
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::replication::replication_client::ReplicationClient;
-use mainstay_record::Timestamp;
 use mainstay_storage::{FileSystem, MemFileSystem};
 use tonic::transport::Channel;
 
+pub(crate) use commands::{
+    bodies, bodies_of, create_group, create_topic, large, prepare_topic, publish, receive, send,
+};
 pub(crate) use network::Network;
+pub(crate) use plan::{Plan, SHORT_LEASE};
 pub(crate) use stall::Stall;
 use stall::StallingFileSystem;
 
-/// Maximum time for every wait in a test.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+/// A wait that takes longer than this hangs. It is the only upper bound on time that a test asserts.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const SECRET: &str = "a-test-secret";
 
 pub(crate) fn soon() -> Instant {
@@ -49,40 +53,17 @@ pub(crate) async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<
     }
 }
 
-/// How a group is configured.
-#[derive(Debug, Clone)]
-pub(crate) struct Plan {
-    pub(crate) replication: &'static str,
-    pub(crate) flush: &'static str,
-    pub(crate) members: usize,
-    /// How many of them form the group. The others are not in the configuration.
-    pub(crate) first_members: usize,
-    /// Additional lines for `[storage]`.
-    pub(crate) storage: &'static str,
-}
-
-impl Plan {
-    pub(crate) fn single() -> Self {
-        Self { replication: "mode = \"none\"", members: 1, ..Self::raft() }
-    }
-
-    pub(crate) fn raft() -> Self {
-        Self {
-            replication: "mode = \"raft\"",
-            flush: "type = \"sync\"",
-            members: 3,
-            first_members: usize::MAX,
-            storage: "",
-        }
-    }
-
-    /// Long timeouts, so that a busy machine causes no elections. For tests in which no call may fail.
-    pub(crate) fn patient(mode: &str) -> Self {
-        let times = "lease = \"4s\"\nelection_min = \"4s\"\nelection_max = \"5s\"";
-        // Leaked on purpose: a plan needs static strings.
-        let replication = Box::leak(format!("mode = \"{mode}\"\n{times}").into_boxed_str());
-        Self { replication, ..Self::raft() }
-    }
+/// Repeats a call that has failed by one of the broker's fixed timeouts, which a frozen machine exceeds. The test fails
+/// if a call fails sooner than `timeout`.
+pub(crate) async fn repeat_if_late<T, E: Debug>(
+    timeout: Duration,
+    call: impl AsyncFn() -> Result<T, E>,
+) -> T {
+    until("a call is answered within its timeout", async || {
+        let start = Instant::now();
+        call().await.inspect_err(|error| assert!(start.elapsed() >= timeout, "{error:?}")).ok()
+    })
+    .await
 }
 
 pub(crate) struct Node {
@@ -125,25 +106,17 @@ impl Group {
         Self { network: Network::between(plan.members).await, plan, secrets, nodes }
     }
 
+    /// Starts all nodes. In mode raft, node 0 is elected and the others follow it.
     pub(crate) async fn start(plan: Plan) -> Self {
         let mut group = Self::prepare(plan).await;
         for index in 0..group.nodes.len() {
             group.start_node(index).await;
         }
         if group.plan.replication.contains("raft") && group.plan.first_members >= group.nodes.len() {
+            group.lead(0).await;
             group.until_all_follow().await;
         }
         group
-    }
-
-    /// Nodes that start together may campaign together, so the first leader may be deposed at once.
-    async fn until_all_follow(&self) {
-        until("all nodes follow one leader", async || {
-            let epoch = self.view(self.leader().await).epoch;
-            let follows = |view: GroupView| view.leader.is_some() && view.epoch == epoch;
-            (0..self.nodes.len()).map(|index| self.view(index)).all(follows).then_some(())
-        })
-        .await;
     }
 
     /// The configuration of a node. It connects to the others through [`Self::network`].
@@ -170,7 +143,9 @@ impl Group {
             self.credentials(index),
             members.join(", ")
         );
-        Config::parse(&text, None).unwrap()
+        let mut config = Config::parse(&text, None).unwrap();
+        self.plan.set_times(&mut config);
+        config
     }
 
     /// The lines for `[internal]`.
@@ -224,6 +199,12 @@ impl Group {
         self.nodes[index].broker.take().unwrap().stop().await;
     }
 
+    /// Waits until the broker has failed, and returns the reason.
+    pub(crate) async fn failure(&self, index: usize) -> String {
+        let failed = self.nodes[index].broker.as_ref().unwrap().failed();
+        tokio::time::timeout(TIMEOUT, failed).await.expect("the broker stops").to_string()
+    }
+
     pub(crate) fn handle(&self, index: usize) -> GroupHandle {
         self.nodes[index].broker.as_ref().unwrap().group().clone()
     }
@@ -238,18 +219,6 @@ impl Group {
 
     pub(crate) fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|index| self.nodes[*index].broker.is_some()).collect()
-    }
-
-    /// Waits for a serving leader, and returns its index.
-    pub(crate) async fn leader(&self) -> usize {
-        until("a leader serves", async || {
-            let serves = |index: &usize| {
-                let view = self.view(*index);
-                view.is_leader() && view.serving
-            };
-            self.running().into_iter().find(serves)
-        })
-        .await
     }
 
     pub(crate) async fn control(&self, index: usize) -> Control {
@@ -291,111 +260,8 @@ async fn channel(address: SocketAddr) -> Channel {
     Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()
 }
 
-pub(crate) fn create_topic(name: &str) -> Command {
-    let name = TopicName::new(name).unwrap();
-    Command::CreateTopic(CreateTopic { name, kind: TopicKind::Normal, queues: QueueCount::new(1).unwrap() })
-}
-
-pub(crate) fn create_group(name: &str) -> Command {
-    let name = GroupName::new(name).unwrap();
-    Command::CreateGroup(CreateGroup {
-        name,
-        start: StartPosition::Earliest,
-        order: DeliveryOrder::Concurrent,
-        max_attempts: 3,
-        retry: RetryPolicy::default(),
-    })
-}
-
-pub(crate) fn publish(topic: &str, body: &str) -> Command {
-    Command::Publish(Publish {
-        topic: TopicName::new(topic).unwrap(),
-        queue: QueueId(0),
-        kind: MessageKind::Normal,
-        tag: None,
-        message_id: body.to_owned(),
-        keys: Vec::new(),
-        properties: Vec::new(),
-        classic: None,
-        trace_context: None,
-        born_at: Timestamp(0),
-        born_host: String::new(),
-        encoding: Encoding::Identity,
-        body: Bytes::from(body.to_owned()),
-    })
-}
-
-pub(crate) fn receive(topic: &str, group: &str, invisible_ms: u64) -> Receive {
-    Receive {
-        group: GroupName::new(group).unwrap(),
-        topic: TopicName::new(topic).unwrap(),
-        queues: QueueSelection::All,
-        max: 32,
-        filter: Filter::All,
-        invisible_ms,
-        attempt_id: None,
-        by: String::new(),
-    }
-}
-
-/// Creates topic `orders` and consumer group `readers`.
-pub(crate) async fn prepare_topic(handle: &GroupHandle) {
-    for command in [create_topic("orders"), create_group("readers")] {
-        let outcome = handle.propose(command, soon()).await.unwrap();
-        assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
-    }
-}
-
-pub(crate) async fn send(handle: &GroupHandle, body: &str) {
-    let outcome = handle.propose(publish("orders", body), soon()).await.unwrap();
-    assert!(matches!(outcome, Outcome::Published { .. }), "{outcome:?}");
-}
-
-/// The bodies of all messages in `orders` on this node, in order. Retries if the log is truncated meanwhile.
-pub(crate) async fn bodies(handle: &GroupHandle) -> Vec<String> {
-    until("every message can be read", async || {
-        let located = handle.query(|state| {
-            let range = state.queue_range("orders", QueueId(0));
-            let range = range.map_or(0..0, |range| range.start.0..range.end.0);
-            let locate = |at| state.locate("orders", QueueId(0), QueueOffset(at)).unwrap();
-            range.map(locate).collect::<Vec<_>>()
-        });
-        let mut bodies = Vec::new();
-        for record in located.await.unwrap() {
-            let publish = handle.load(record).await.ok()?;
-            bodies.push(String::from_utf8(publish.body.to_vec()).unwrap());
-        }
-        Some(bodies)
-    })
-    .await
-}
-
-pub(crate) async fn bodies_of(handle: &GroupHandle, deliveries: &[Delivery]) -> Vec<String> {
-    let mut bodies = Vec::new();
-    for delivery in deliveries {
-        let publish = handle.load(delivery.record).await.unwrap();
-        bodies.push(String::from_utf8(publish.body.to_vec()).unwrap());
-    }
-    bodies
-}
-
-/// A large message body that starts with `number`.
-pub(crate) fn large(number: usize) -> String {
-    format!("{number:05}-{}", "x".repeat(50_000))
-}
-
 /// A pseudo-random number for `seed`.
 pub(crate) fn random(seed: u64) -> u64 {
     let mixed = seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40
-}
-
-/// Makes the node campaign on an order of the operator, and waits until it leads.
-pub(crate) async fn lead(group: &Group, node: usize, epoch: u64) {
-    let handle = group.handle(node);
-    until("the order is accepted", async || {
-        handle.campaign(epoch, handle.clock_now().plus(TIMEOUT)).await.ok()
-    })
-    .await;
-    until("it leads", async || (group.leader().await == node).then_some(())).await;
 }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use mainstay_storage::{File, FileLock, FileSystem, MemFileSystem};
 use parking_lot::{Condvar, Mutex};
 
+use super::TIMEOUT;
+
 /// While this is set, `fdatasync` of the log's files does not return.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stall(Arc<(Mutex<bool>, Condvar)>);
@@ -20,8 +22,9 @@ impl Stall {
 
     fn wait(&self) {
         let mut stalled = self.0.0.lock();
-        while *stalled {
-            self.0.1.wait(&mut stalled);
+        // A test that has failed cannot end while a broker waits for its disk.
+        if self.0.1.wait_while_for(&mut stalled, |stalled| *stalled, TIMEOUT * 2).timed_out() {
+            *stalled = false;
         }
     }
 }

@@ -11,10 +11,9 @@ use call::{Call, perform};
 use mainstay_messaging::TopicKind;
 use mainstay_proto::rocketmq::*;
 
-use crate::client::{Client, message, polling, resource};
+use crate::client::{Client, LONG, SHORT, message, polling, resource};
 use crate::{client, server};
 
-const SHORT: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// RocketMQ clients and tests search for these texts.
@@ -236,7 +235,7 @@ async fn limits_of_consumer_calls() {
         Call::Receive(request)
     };
     client.send_ok(vec![message("normal", "m", "x")]).await;
-    let held = client.receive(polling("holder", "normal", Duration::from_secs(15))).await.messages;
+    let held = client.receive(polling("holder", "normal", LONG)).await.messages;
     let handle = client::handle(&held[0]).to_owned();
     let change = |wait, handle: &str| {
         Call::Change(ChangeInvisibleDurationRequest {

@@ -1,8 +1,11 @@
 //! Every call reaches the broker group that it concerns, through any broker.
 
+use std::time::Instant;
+
 use mainstay_proto::control::{CheckDrainedRequest, Departure};
 
 use super::*;
+use crate::client::EARLY;
 use crate::server;
 use crate::support::{control, until};
 
@@ -30,25 +33,21 @@ async fn a_message_group_always_has_the_same_broker_group() {
     }
     let mut found_in = std::collections::BTreeMap::new();
     let mut got: Vec<String> = Vec::new();
-    for broker in ["pair-0", "pair-1"] {
-        loop {
-            let wait = if got.is_empty() { LONG } else { SHORT };
-            let messages = clients[0].receive(from(broker, "t", wait)).await.messages;
-            if messages.is_empty() {
-                break;
-            }
-            for message in &messages {
-                let group = system(message).message_group.clone().unwrap();
+    until("all messages are consumed", async || {
+        for (client, broker) in [(0, "pair-0"), (0, "pair-1"), (1, "pair-0")] {
+            for message in clients[client].consume(from(broker, "t", SHORT)).await {
+                let group = system(&message).message_group.clone().unwrap();
                 assert_eq!(
                     *found_in.entry(group).or_insert(broker),
                     broker,
                     "a message group has one broker group"
                 );
-                got.push(system(message).message_id.clone());
-                clients[1].acknowledge("g", "t", &[handle(message)]).await;
+                got.push(system(&message).message_id.clone());
             }
         }
-    }
+        (got.len() >= 4 * groups.len()).then_some(())
+    })
+    .await;
     for group in &groups {
         let of_group: Vec<_> = got.iter().filter(|id| id.starts_with(&format!("{group}/"))).collect();
         assert_eq!(of_group.len(), 4, "{group}: {of_group:?}");
@@ -56,9 +55,7 @@ async fn a_message_group_always_has_the_same_broker_group() {
     }
     let used: std::collections::BTreeSet<_> = found_in.values().collect();
     assert_eq!(used.len(), 2, "message groups are distributed over the broker groups: {found_in:?}");
-    for server in servers {
-        server.stop().await;
-    }
+    server::stop_pair(servers).await;
 }
 
 /// The broker and the number of each queue in a route.
@@ -98,8 +95,7 @@ async fn a_new_broker_group_gets_messages_and_message_groups_stay_where_they_are
     let got = old.receive(from("dev-1", "t", LONG)).await.messages;
     assert_eq!(in_order(&got), ["in the new group"]);
     assert_eq!(code(&old.acknowledge("g", "t", &[handle(&got[0])]).await.status), Code::Ok);
-    first.stop().await;
-    second.stop().await;
+    server::stop_pair([first, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,9 +120,7 @@ async fn transactions_recalls_and_dead_letters_reach_their_broker_group() {
         let dead_letters = clients[there].receive(from(&broker, "%DLQ%g", LONG)).await.messages;
         assert_eq!(in_order(&dead_letters), [format!("h{here}")]);
     }
-    for server in servers {
-        server.stop().await;
-    }
+    server::stop_pair(servers).await;
 }
 
 async fn backlog(server: &Server) -> Result<Option<String>, tonic::Status> {
@@ -140,7 +134,7 @@ async fn assert_waits_for(server: &Server, named: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_group_that_leaves_takes_no_messages_and_tells_which_are_still_needed() {
+async fn a_broker_group_that_leaves_takes_no_messages_ends_polls_in_time_and_tells_which_are_still_needed() {
     let first = server::start().await;
     first.create_topic_of(TopicKind::Mixed, "t", 1).await;
     let second = first.start_second_group().await;
@@ -175,14 +169,19 @@ async fn a_broker_group_that_leaves_takes_no_messages_and_tells_which_are_still_
     let got = receive("g", "dev-1", "%DLQ%elsewhere").await;
     assert_waits_for(&second, "'g' has not consumed").await;
     client.acknowledge("g", "%DLQ%elsewhere", &[handle(&got[0])]).await;
-    assert_eq!(backlog(&second).await.unwrap(), None);
+    assert_eq!(until("it answers", async || backlog(&second).await.ok()).await, None);
 
     let began = Instant::now();
     assert!(receive("g", "dev-1", "t").await.is_empty());
-    assert!(began.elapsed() < LONG / 2, "the consumer was kept from the other broker groups");
+    assert!(began.elapsed() < EARLY, "the consumer was kept from the other broker groups");
+    timing::record(
+        "broker group leaves",
+        "time until an empty poll ends",
+        began.elapsed(),
+        Duration::from_millis(7500),
+    );
 
     second.learn_groups_of(&second, Departure::Unrouted).await;
     assert_eq!(routed(&client, "t").await, [("dev-0".to_owned(), 0)]);
-    first.stop().await;
-    second.stop().await;
+    server::stop_pair([first, second]).await;
 }

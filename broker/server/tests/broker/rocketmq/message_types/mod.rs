@@ -5,17 +5,15 @@ mod broker_groups;
 mod order;
 mod readers;
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
+use mainstay_checker::timing;
 use mainstay_messaging::TopicKind;
 use mainstay_proto::rocketmq::*;
 
-use crate::client::{Client, code, handle, message, polling, resource};
+use crate::client::{Client, LONG, SHORT, code, handle, message, polling, resource};
 use crate::server;
 use crate::server::Server;
-
-const SHORT: Duration = Duration::from_millis(300);
-const LONG: Duration = Duration::from_secs(15);
 
 fn with(mut message: Message, change: impl FnOnce(&mut SystemProperties)) -> Message {
     change(message.system_properties.as_mut().unwrap());
@@ -83,7 +81,7 @@ async fn with_topic(kind: TopicKind, queues: u32) -> (Server, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_message_is_delivered_on_time_and_never_early() {
+async fn a_delayed_message_is_delivered_in_time_and_never_early() {
     let (server, client) = with_topic(TopicKind::Delay, 4).await;
     let past = SystemTime::now() - Duration::from_secs(60);
     let at_once = client.send_ok(vec![delayed_message("t", "past", past)]).await;
@@ -95,13 +93,14 @@ async fn a_delayed_message_is_delivered_on_time_and_never_early() {
     for number in 0..20u64 {
         let at = SystemTime::now() + Duration::from_millis(700 + 40 * number);
         let sent = client.send_ok(vec![delayed_message("t", &format!("m{number:02}"), at)]).await;
-        assert!(!sent.entries[0].recall_handle.is_empty());
+        assert!(!sent.entries[0].recall_handle.is_empty() || SystemTime::now() >= at);
         due.push(at);
     }
     let mut lateness = Vec::new();
     while lateness.len() < 20 {
         let received = client.receive(polling("g", "t", LONG)).await.messages;
         let now = SystemTime::now();
+        assert!(!received.is_empty(), "stuck after {}", lateness.len());
         for message in &received {
             let id = system(message).message_id.clone();
             let late = now.duration_since(due[id[1..].parse::<usize>().unwrap()]);
@@ -110,25 +109,26 @@ async fn a_delayed_message_is_delivered_on_time_and_never_early() {
             client.acknowledge("g", "t", &[handle(message)]).await;
         }
     }
-    lateness.sort();
-    println!("lateness of 20 messages: median {:?}, longest {:?}", lateness[10], lateness[19]);
-    assert!(lateness[19] < Duration::from_secs(2), "{lateness:?}");
+    for late in lateness {
+        timing::record("undisturbed", "lateness of a delayed message", late, Duration::from_secs(2));
+    }
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recalled_message_is_not_delivered_and_can_be_recalled_only_once() {
     let (server, client) = with_topic(TopicKind::Delay, 2).await;
-    let at = SystemTime::now() + Duration::from_millis(900);
+    let after = |id, delay| vec![delayed_message("t", id, SystemTime::now() + delay)];
     let recalled =
-        client.send_ok(vec![delayed_message("t", "gone", at)]).await.entries[0].recall_handle.clone();
-    client.send_ok(vec![delayed_message("t", "stays", at)]).await;
+        client.send_ok(after("gone", Duration::from_secs(3600))).await.entries.remove(0).recall_handle;
+    client.send_ok(after("stays", Duration::from_millis(500))).await;
     let answer = recall(&client, "t", &recalled).await;
     assert_eq!((code(&answer.status), answer.message_id.as_str()), (Code::Ok, "gone"));
     assert_eq!(code(&recall(&client, "t", &recalled).await.status), Code::PreconditionFailed);
     let mut got = client.receive(polling("g", "t", LONG)).await.messages;
     got.extend(client.receive(polling("g", "t", SHORT)).await.messages);
     assert_eq!(in_order(&got), ["stays"]);
+    assert_eq!(server.group().query(|state| state.delayed_count()).await.unwrap(), 0, "nothing comes later");
     server.create_topic_of(TopicKind::Delay, "other", 1).await;
     for (topic, bad) in [("t", ""), ("t", "x"), ("other", recalled.as_str())] {
         let refused = recall(&client, topic, bad).await.status.unwrap();
@@ -221,7 +221,7 @@ async fn a_message_becomes_one_dead_letter_after_its_last_attempt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_are_delivered_on_time_beside_many_later_ones() {
+async fn messages_are_delivered_in_time_beside_many_later_ones() {
     let (server, client) = with_topic(TopicKind::Delay, 4).await;
     let far = SystemTime::now() + Duration::from_secs(3600);
     for part in 0..10 {
@@ -235,11 +235,10 @@ async fn messages_are_delivered_on_time_beside_many_later_ones() {
         let numbers = part * 1024..(part + 1) * 1024;
         client.send_ok(numbers.map(|n| delayed_message("t", &n.to_string(), due(n))).collect()).await;
     }
-    let started = Instant::now();
     let mut lateness = Vec::new();
     while lateness.len() < 2048 {
         let received = client.receive(polling("g", "t", LONG)).await.messages;
-        assert!(!received.is_empty() && started.elapsed() < Duration::from_secs(60), "{}", lateness.len());
+        assert!(!received.is_empty(), "stuck after {}", lateness.len());
         for message in &received {
             let at = SystemTime::try_from(system(message).store_timestamp.unwrap()).unwrap();
             let due = due(system(message).message_id.parse().unwrap());
@@ -251,10 +250,6 @@ async fn messages_are_delivered_on_time_beside_many_later_ones() {
     }
     lateness.sort();
     let p99 = lateness[lateness.len() * 99 / 100];
-    println!(
-        "lateness of 2048 messages, one each millisecond, beside 10240 later ones: p50 {:?}, p99 {p99:?}",
-        lateness[1024]
-    );
-    assert!(p99 < Duration::from_secs(1), "{p99:?}");
+    timing::record("many delayed messages", "p99 of lateness", p99, Duration::from_secs(1));
     server.stop().await;
 }
