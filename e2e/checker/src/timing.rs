@@ -27,9 +27,15 @@ pub struct Timing {
 /// A figure with its inclusive upper bound. A figure without a bound is only shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Observed {
-    Time { took: Duration, bound: Option<Duration> },
+    Time {
+        took: Duration,
+        bound: Option<Duration>,
+    },
     /// Things that a slow machine causes, such as elections and failed requests.
-    Count { count: u64, bound: Option<u64> },
+    Count {
+        count: u64,
+        bound: Option<u64>,
+    },
 }
 
 impl Observed {
@@ -99,7 +105,8 @@ mod tests {
         ] {
             append_to(&path, &Timing { event: "kill".into(), subject: "java".into(), observed }).unwrap();
         }
-        let above: Vec<_> = read(&path).unwrap().iter().map(|timing| timing.observed.is_above_bound()).collect();
+        let above: Vec<_> =
+            read(&path).unwrap().iter().map(|timing| timing.observed.is_above_bound()).collect();
         assert_eq!(above, [false, true, false, true]);
     }
 }

@@ -1,6 +1,6 @@
 //! Runs every target with inputs that failed once, with its seeds, and with inputs that libFuzzer found. Then it tries
-//! mutations of them for a second. The random seed is printed. `MAINSTAY_FUZZ_SEED` repeats a run, and
-//! `MAINSTAY_FUZZ_SECONDS` makes it longer.
+//! a fixed number of mutations of them, the same ones in every run. `MAINSTAY_BASE` chooses other mutations, and
+//! `MAINSTAY_FUZZ_SECONDS` goes on for at least this long.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -9,29 +9,54 @@ use std::time::{Duration, Instant};
 
 use mainstay_fuzz::{ALL, FOLDERS, Mutator, Target, failed_once, find, reached};
 
-/// Used without `MAINSTAY_FUZZ_SEED`.
+/// Used without `MAINSTAY_BASE`.
 const SEED: u64 = 20_261_126;
 
 macro_rules! targets {
-    ($($name:ident),* $(,)?) => {
+    ($($name:ident: $mutations:expr),* $(,)?) => {
         const NAMES: &[&str] = &[$(stringify!($name)),*];
 
         mod target {
             $(
                 #[test]
                 fn $name() {
-                    super::run_target(stringify!($name));
+                    super::run_target(stringify!($name), $mutations);
                 }
             )*
         }
     };
 }
 
+// Each target with its number of mutations, which take about half a second.
 targets! {
-    record_batch, log_folder, snapshot_files, state_file, log_base, hard_state, log_integrity, membership,
-    replica_message, snapshot_transfer, consensus_core, command, commands, messaging_snapshot, handles, names, grants,
-    authorization, tag_filter, sql_filter, configuration, histories, client_api, telemetry, internal_port,
-    classic_frame, classic_body, classic_api,
+    record_batch: 50_000,
+    log_folder: 500,
+    snapshot_files: 4000,
+    state_file: 6000,
+    log_base: 50_000,
+    hard_state: 40_000,
+    log_integrity: 40_000,
+    membership: 50_000,
+    replica_message: 40_000,
+    snapshot_transfer: 50_000,
+    consensus_core: 20_000,
+    command: 50_000,
+    commands: 15_000,
+    messaging_snapshot: 20_000,
+    handles: 30_000,
+    names: 40_000,
+    grants: 40_000,
+    authorization: 30_000,
+    tag_filter: 30_000,
+    sql_filter: 50_000,
+    configuration: 10_000,
+    histories: 20_000,
+    client_api: 40,
+    telemetry: 60,
+    internal_port: 80,
+    classic_frame: 10_000,
+    classic_body: 10_000,
+    classic_api: 400,
 }
 
 #[test]
@@ -43,25 +68,21 @@ fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable).map_or(otherwise, |text| text.parse().expect("a number"))
 }
 
-fn run_target(name: &str) {
+fn run_target(name: &str, mutations: u64) {
     let target = find(name).expect("a target");
-    let (seed, seconds) = (number("MAINSTAY_FUZZ_SEED", SEED), number("MAINSTAY_FUZZ_SECONDS", 1));
+    let (seed, seconds) = (number("MAINSTAY_BASE", SEED), number("MAINSTAY_FUZZ_SECONDS", 0));
     let mut tried = 0;
-    for input in failed_once(name).into_iter().chain((target.seeds)()) {
-        run(target, &input, seed, tried);
-        tried += 1;
-    }
-    let end = Instant::now() + Duration::from_secs(seconds);
-    for input in reached(name) {
+    for input in failed_once(name).into_iter().chain((target.seeds)()).chain(reached(name)) {
         run(target, &input, seed, tried);
         tried += 1;
     }
     let mut mutator = Mutator::new(seed, [(target.seeds)(), reached(name)].concat());
-    while Instant::now() < end {
+    let (at_least, end) = (tried + mutations, Instant::now() + Duration::from_secs(seconds));
+    while tried < at_least || Instant::now() < end {
         run(target, &mutator.input(), seed, tried);
         tried += 1;
     }
-    println!("{name}: {tried} inputs, MAINSTAY_FUZZ_SEED={seed}");
+    println!("{name}: {tried} inputs, MAINSTAY_BASE={seed}");
 }
 
 /// Runs the target. If it fails, the input is saved, so that it can be added to `tests/failed_once`.
@@ -69,7 +90,7 @@ fn run(target: &Target, input: &[u8], seed: u64, number: u64) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| (target.run)(input))) {
         let saved = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{seed}-{number}", target.name));
         fs::write(&saved, input).expect("the input can be saved");
-        eprintln!("{}: input {number} of MAINSTAY_FUZZ_SEED={seed} failed: {}", target.name, saved.display());
+        eprintln!("{}: input {number} of MAINSTAY_BASE={seed} failed: {}", target.name, saved.display());
         resume_unwind(panic);
     }
 }

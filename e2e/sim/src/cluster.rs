@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use mainstay_record::GroupId;
 
+use crate::disturbance::Pause;
 use crate::oracle::{Statistics, Violation};
 use crate::plan::Plan;
 use crate::post::Post;
@@ -103,6 +104,10 @@ impl Cluster {
         let mut all = MessageCounts::default();
         self.0.iter().for_each(|world| all.add(&world.message_counts));
         all
+    }
+
+    pub(crate) fn pause(&self) -> Pause {
+        self.0[0].pause
     }
 
     pub(crate) fn violation(&self) -> Option<Violation> {

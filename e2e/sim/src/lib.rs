@@ -11,6 +11,7 @@ mod broker;
 mod campaign;
 mod client;
 mod cluster;
+mod disturbance;
 mod machine;
 mod network;
 mod operator;
@@ -26,8 +27,9 @@ mod wire;
 mod world;
 
 pub use campaign::{Campaign, Summary};
+pub use disturbance::{Disturbance, Pause};
 pub use mainstay_planted::Fault as Bug;
 pub use oracle::{Statistics, Violation};
 pub use plan::Kind;
-pub use run::{RunOptions, RunResult, TrialResult, run, run_trial};
+pub use run::{RunOptions, RunResult, TrialResult, run, run_disturbance, run_trial};
 pub use trial::{FlushType, Loss, MessageCounts, Trial, TrialFault};

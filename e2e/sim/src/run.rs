@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use mainstay_planted::{Fault as Bug, current, plant_here};
 
 use crate::cluster::Cluster;
+use crate::disturbance::{Disturbance, Pause};
 use crate::oracle::{Statistics, Violation};
 use crate::plan::{Kind, Plan};
 use crate::rng::Rng;
@@ -33,6 +34,8 @@ pub struct RunResult {
     pub simulated: Time,
     /// Microseconds from the last fault until every topic accepted messages again.
     pub writable_after: Time,
+    /// The effects of the disturbance, in a result of [`run_disturbance`].
+    pub pause: Pause,
     pub statistics: Statistics,
     /// The first failed check.
     pub violation: Option<Violation>,
@@ -60,6 +63,14 @@ pub fn run_trial(seed: u64, trial: Trial) -> TrialResult {
     run_plan(seed, plan, rng, trial.verbose)
 }
 
+/// Runs one seed with a single disturbance. `verbose` prints every event.
+#[must_use]
+pub fn run_disturbance(seed: u64, kind: Kind, disturbance: Disturbance, verbose: bool) -> RunResult {
+    let mut rng = Rng::new(seed);
+    let plan = Plan::for_disturbance(kind, disturbance, &mut rng);
+    run_plan(seed, plan, rng, verbose).run
+}
+
 fn run_plan(seed: u64, plan: Plan, rng: Rng, verbose: bool) -> TrialResult {
     let described = describe(&plan);
     assert!(plant_here(plan.bug), "this build cannot contain planted bugs");
@@ -79,6 +90,7 @@ fn run_plan(seed: u64, plan: Plan, rng: Rng, verbose: bool) -> TrialResult {
         events: 0,
         simulated: 0,
         writable_after: 0,
+        pause: Pause::default(),
         statistics: Statistics::default(),
         violation: None,
     };
@@ -90,6 +102,7 @@ fn run_plan(seed: u64, plan: Plan, rng: Rng, verbose: bool) -> TrialResult {
                 events,
                 simulated: cluster.now(),
                 writable_after: times.writable_after,
+                pause: cluster.pause(),
                 statistics: cluster.statistics(),
                 violation: cluster.violation(),
                 ..result

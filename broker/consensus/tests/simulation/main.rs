@@ -3,7 +3,8 @@
 //! operator whose orders are late, repeated and contradictory.
 //!
 //! Every run follows from its seed, and a failure prints the seed. `MAINSTAY_SEED=<seed> cargo test -p
-//! mainstay-consensus --test simulation <test>` repeats that run with a trace of every step.
+//! mainstay-consensus --test simulation <test>` repeats that run with a trace of every step. The seeds begin with
+//! `MAINSTAY_BASE`, by default 1, and `MAINSTAY_RUNS` sets their number.
 
 // A test helper that cannot go on should fail the test.
 #![allow(clippy::unwrap_used)]

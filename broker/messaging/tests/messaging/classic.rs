@@ -76,7 +76,9 @@ fn sixteen_retries_wait_from_ten_seconds_to_two_hours() {
         (16, &[10, 30, 60][..], 7200, 17_140u64)
     );
     assert_eq!((copy.topic.dead_letter_group(), copy.original_topic()), (Some(group(GROUP)), TOPIC));
-    assert_eq!(fail(message(0, None), 5).kind, MessageKind::Delay { deliver_at: Timestamp(60_000) });
+    for (level, millis) in [(1, 1_000), (2, 5_000), (5, 60_000)] {
+        assert_eq!(fail(message(0, None), level).kind, MessageKind::Delay { deliver_at: Timestamp(millis) });
+    }
     assert_eq!(fail(message(0, None), -1).topic, copy.topic);
 }
 

@@ -337,7 +337,7 @@ fn random_steps(rng: &mut StdRng, length: u64) -> Vec<Step> {
 
 #[test]
 fn generations_of_crashes_never_lose_or_invent_anything() {
-    for seed in 0..600 {
+    for seed in support::seeds(600) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut fs = MemFileSystem::new(seed);
         let mut expected = Expected::default();

@@ -79,7 +79,7 @@ fn log_files(fs: &MemFileSystem) -> Vec<PathBuf> {
 
 #[test]
 fn random_damage_is_never_delivered_and_never_cuts_what_was_durable() {
-    for seed in 0..250 {
+    for seed in crate::support::seeds(250) {
         let mut rng = StdRng::seed_from_u64(seed);
         let (fs, model) = written(seed);
         let files = log_files(&fs);
@@ -273,7 +273,7 @@ fn nothing_is_lost_when_the_power_fails_while_a_corrupt_suffix_is_moved() {
 
 #[test]
 fn any_place_of_a_log_can_be_repaired_in_place() {
-    for seed in 0..60 {
+    for seed in crate::support::seeds(60) {
         let mut rng = StdRng::seed_from_u64(seed);
         let (fs, model) = written(seed);
         let (mut core, _) = open_core(&fs, "/data").unwrap();

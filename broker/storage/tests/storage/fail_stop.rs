@@ -1,12 +1,14 @@
 //! A failed write or fdatasync stops the log: nothing is acknowledged or retried. A full disk does not stop it.
 
 use std::io::ErrorKind;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mainstay_record::{BatchKind, EntryId, LogIndex};
 use mainstay_storage::{Flush, LogError, LogEvent, MemFileSystem, Operation, Space, TailFate, Unsynced};
 
-use crate::support::{LogModel, core_read_all, epoch, find, open, open_core, options, read_all, segments};
+use crate::support::{
+    LogModel, core_read_all, epoch, find, open, open_core, options, read_all, segments, until,
+};
 
 #[test]
 fn after_a_failed_fdatasync_the_core_writes_nothing_more() {
@@ -147,11 +149,7 @@ fn a_full_disk_does_not_stop_the_log() {
         fs.fail(Operation::Create, "spare", 1, ErrorKind::StorageFull);
     }
     let (log, _, events) = open(&fs, options("/data")).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while log.metrics().space != Space::Exhausted {
-        assert!(Instant::now() < deadline, "the full disk was not noticed");
-        std::thread::yield_now();
-    }
+    until("the full disk is noticed", || log.metrics().space == Space::Exhausted);
     // The active segment has room for exactly these batches, so none of the later ones can become durable.
     let mut model = LogModel::new();
     log.append(model.write_many(epoch(1), 6, 10_000));

@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mainstay_record::LogIndex;
 use mainstay_storage::{
@@ -43,11 +43,7 @@ fn low_space_is_reported_while_small_records_still_fit_into_the_preallocated_seg
 
 /// Waits until there are four segments and a preallocated one.
 fn wait_for_preallocated(fs: &MemFileSystem) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while fs.used() < 5 * SEGMENT {
-        assert!(Instant::now() < deadline, "no segment is preallocated");
-        std::thread::yield_now();
-    }
+    support::until("a segment is preallocated", || fs.used() >= 5 * SEGMENT);
 }
 
 #[test]
@@ -137,11 +133,10 @@ fn a_tail_that_does_not_fit_into_quarantine_is_truncated_once_there_is_space() {
     log.append(model.write_many(epoch(2), 6, 100));
     // This means the new batches, and must not delete the old ones with the same indexes.
     log.truncate_prefix(LogIndex(9));
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while log.metrics().busy_for.is_none_or(|busy| busy < Duration::from_millis(50)) {
-        assert!(Instant::now() < deadline, "it does not wait for space: {:?}", log.failure());
-        std::thread::yield_now();
-    }
+    support::until("the log waits for space", || {
+        assert!(log.failure().is_none(), "{:?}", log.failure());
+        log.metrics().busy_for.is_some_and(|busy| busy >= Duration::from_millis(50))
+    });
     assert!(log.quarantined().is_empty());
     fs.set_capacity(None);
     events.wait_durable(model.last());

@@ -27,6 +27,7 @@ impl Plan {
         let mut plan = Self {
             bug,
             trial: None,
+            disturbance: None,
             group: GroupId::METADATA,
             groups: 1,
             kind,

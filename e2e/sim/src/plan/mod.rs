@@ -13,9 +13,10 @@ use mainstay_planted::Fault as Bug;
 use mainstay_record::{GroupId, NodeId};
 use mainstay_storage::Flush;
 
+use crate::disturbance::Disturbance;
 use crate::rng::Rng;
 use crate::time::{MILLI, SECOND, TRUE_RATE, Time};
-use crate::trial::{FlushType, Trial, TrialFault};
+use crate::trial::{FlushType, Loss, Trial, TrialFault};
 
 /// Longest fdatasync of the disks of a trial.
 pub(crate) const TRIAL_FDATASYNC: Time = 5 * MILLI;
@@ -85,6 +86,8 @@ pub(crate) struct Plan {
     pub(crate) bug: Option<Bug>,
     /// A trial with a single fault, instead of a mix of faults.
     pub(crate) trial: Option<Trial>,
+    /// A single disturbance after `fault_gap`, instead of a mix of faults.
+    pub(crate) disturbance: Option<Disturbance>,
     /// The broker group, and the number of groups in the cluster.
     pub(crate) group: GroupId,
     pub(crate) groups: u32,
@@ -198,6 +201,24 @@ impl Plan {
             max_lost_disks: 0,
             downtime: rng.pick(&[300, 2000, 6000]) * MILLI,
             ..Self::draw(Some(trial.kind), trial.bug, rng)
+        }
+    }
+
+    /// The plan of a run with a single disturbance. The group is that of a trial, without a failover delay.
+    pub(crate) fn for_disturbance(kind: Kind, disturbance: Disturbance, rng: &mut Rng) -> Self {
+        let (flush, fault, allowed) = (FlushType::Sync, TrialFault::ProcessKilled, Loss::Nothing);
+        let trial = Trial { kind, flush, fault, allowed, bug: None, verbose: false };
+        Self {
+            trial: None,
+            disturbance: Some(disturbance),
+            producer_gap: 60 * MILLI,
+            failover_delay: Duration::ZERO,
+            // The checks of the histories need to know about wrong clocks.
+            faults: Vec::from_iter((disturbance == Disturbance::ClockJumps).then_some(Fault::ClockJump)),
+            fault_gap: rng.between(3000, 4000) * MILLI,
+            chaos: if disturbance == Disturbance::RollingRestart { 25 * SECOND } else { 12 * SECOND },
+            downtime: 2 * SECOND,
+            ..Self::for_trial(trial, rng)
         }
     }
 

@@ -95,11 +95,11 @@ impl World {
         let Some(delay) = self.network.call(Endpoint::Client(client), endpoint(node), &mut self.rng) else {
             return;
         };
-        if self.machines[node].is_up() {
+        if self.machines[node].is_up() && self.unreachable != Some(node) {
             self.after(delay, SimEvent::ClientRequest { node, request });
             return;
         }
-        // The connection is refused because the broker is down.
+        // The connection is refused because the broker is down or unreachable.
         let (request, reply) = (request.id, Reply::NotServing { leader: None });
         self.after(2 * delay, SimEvent::ClientReply { client, request, reply });
     }

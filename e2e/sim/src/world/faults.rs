@@ -28,6 +28,8 @@ pub(crate) enum FaultEnd {
         node: usize,
     },
     Api,
+    /// An administrator adds the removed member again.
+    Removal,
     /// The grace period of a deleted pod has ended.
     Grace {
         member: usize,
@@ -54,6 +56,9 @@ impl World {
         }
         if let Some(trial) = self.plan.trial {
             return self.inject_trial_fault(trial);
+        }
+        if let Some(disturbance) = self.plan.disturbance {
+            return self.disturb(disturbance);
         }
         let gap = self.rng.between(self.plan.fault_gap / 4, self.plan.fault_gap * 2);
         self.after(gap, SimEvent::Fault);
@@ -278,6 +283,7 @@ impl World {
                 }
             }
             FaultEnd::Api => self.api.down = false,
+            FaultEnd::Removal => self.add_members(),
             FaultEnd::Grace { member } => {
                 if self.api.pods[member].deleting {
                     self.kill(member);

@@ -57,6 +57,10 @@ impl World {
             return self.add_members();
         }
         let removed = self.rng.index(self.machines.len());
+        self.remove_member(removed);
+    }
+
+    pub(super) fn remove_member(&mut self, removed: usize) {
         let mut members: Vec<NodeId> = self.machines.iter().map(|machine| machine.id).collect();
         members.remove(removed);
         self.request_members(members);

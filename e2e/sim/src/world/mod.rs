@@ -8,6 +8,7 @@ mod brokers;
 mod classic;
 mod clients;
 mod data_loss;
+mod disturbance;
 mod faults;
 mod final_checks;
 mod membership;
@@ -30,6 +31,7 @@ use mainstay_storage::{Flush, LogEvent, MemFileSystem};
 use crate::api::{Api, ApiRequest};
 use crate::broker::{self, BackgroundJob, Directory, TransferPart};
 use crate::client::Client;
+use crate::disturbance::Pause;
 use crate::machine::Machine;
 use crate::network::{Endpoint, Network};
 use crate::operator::{self, Operator};
@@ -115,6 +117,11 @@ pub(crate) struct World {
     /// A trial has cut off replication before its fault.
     replication_cut: bool,
     pub(crate) message_counts: MessageCounts,
+    /// A running node that refuses the connections of clients.
+    unreachable: Option<usize>,
+    /// The number of elections before the disturbance.
+    elections_before: u64,
+    pub(crate) pause: Pause,
 }
 
 /// More events at the same moment mean an endless loop.
@@ -164,6 +171,9 @@ impl World {
             injected: None,
             replication_cut: false,
             message_counts: MessageCounts::default(),
+            unreachable: None,
+            elections_before: 0,
+            pause: Pause::default(),
             plan,
         };
         for node in 0..members {

@@ -47,6 +47,9 @@ impl World {
         if self.oracle.violation.is_some() {
             return None;
         }
+        if let Some(disturbance) = self.plan.disturbance {
+            self.measure_pause(disturbance);
+        }
         let ended_at = self.now;
         self.stop_faults();
         let mut timeout = WRITABLE_TIMEOUT;
@@ -80,7 +83,9 @@ impl World {
             self.oracle.statistics.recoveries_by_expiry += u64::from(ran_short);
             self.pause_consumers(false);
         }
-        self.run_until(ended_at.max(self.now) + SETTLE_TIME).await;
+        if self.plan.disturbance.is_none() {
+            self.run_until(ended_at.max(self.now) + SETTLE_TIME).await;
+        }
         // An operator that was paused may still have to replace a leader that is down.
         self.until(self.now + WRITABLE_TIMEOUT, |world| world.leader().is_some()).await;
         self.await_members().await;

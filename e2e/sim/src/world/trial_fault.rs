@@ -96,7 +96,7 @@ impl World {
     }
 
     /// Disconnects the node from all other replicas and operators. A single replica is disconnected from the clients.
-    fn isolate(&mut self, victim: usize) {
+    pub(super) fn isolate(&mut self, victim: usize) {
         self.cut_replication(victim);
         for operator in 0..self.operators.len() {
             self.network.cut_both(endpoint(victim), Endpoint::Operator(operator));

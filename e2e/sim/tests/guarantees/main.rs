@@ -2,7 +2,7 @@
 //! document is generated from the same table.
 //!
 //! `UPDATE_GUARANTEES=1 cargo test -p mainstay-sim --test guarantees` writes the document. `MAINSTAY_SEED=n` runs only
-//! this seed.
+//! this seed, and `MAINSTAY_BASE=n` adds some seeds from this one on.
 
 // A failed `unwrap` fails the test.
 #![allow(clippy::unwrap_used)]

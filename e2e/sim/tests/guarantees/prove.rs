@@ -11,8 +11,8 @@ use crate::table::{Cell, cell};
 const FIXED_SEEDS: u64 = 8;
 /// If the allowed loss has not happened with the fixed seeds, more seeds are tried through this one.
 const MAX_SEED: u64 = 80;
-/// Random seeds in every test run.
-const RANDOM_SEEDS: u64 = 1;
+/// Further seeds from `MAINSTAY_BASE` on, if that variable is set.
+const FRESH_SEEDS: u64 = 8;
 
 /// The combined result of all seeds.
 #[derive(Debug, Default)]
@@ -21,14 +21,18 @@ pub(crate) struct CellResult {
     pub(crate) counts: MessageCounts,
 }
 
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok().map(|text| text.parse().unwrap())
+}
+
 pub(crate) fn prove(test: &str) {
     let cell = cell(test);
-    let base: u64 = rand::random();
     let mut total = CellResult::default();
-    let single_seed: Option<u64> = std::env::var("MAINSTAY_SEED").ok().map(|text| text.parse().unwrap());
+    let single_seed = number("MAINSTAY_SEED");
+    let fresh = number("MAINSTAY_BASE").map_or(0..0, |base| base..base.saturating_add(FRESH_SEEDS));
     let seeds: Vec<u64> = match single_seed {
         Some(seed) => vec![seed],
-        None => (1..=FIXED_SEEDS).chain((0..RANDOM_SEEDS).map(|number| base.wrapping_add(number))).collect(),
+        None => (1..=FIXED_SEEDS).chain(fresh.clone()).collect(),
     };
     for seed in &seeds {
         total.run(cell, *seed, single_seed.is_some());
@@ -40,8 +44,8 @@ pub(crate) fn prove(test: &str) {
     }
     let counts = total.counts;
     // Write to stderr directly, because the test harness hides the output of successful tests.
-    let _ =
-        writeln!(std::io::stderr(), "{test}: seeds 1 to {last} and {RANDOM_SEEDS} from {base}: {counts:?}");
+    let more = if fresh.is_empty() { String::new() } else { format!(" and {fresh:?}") };
+    let _ = writeln!(std::io::stderr(), "{test}: seeds 1 to {last}{more}: {counts:?}");
     if single_seed.is_none() {
         check_coverage(cell, &total);
     }

@@ -4,14 +4,18 @@ use std::io::Write;
 
 use mainstay_sim::{Campaign, RunOptions, Statistics, Summary, run};
 
-/// Random seeds per test run.
-const RANDOM_SEEDS: u64 = 190;
+/// Consecutive seeds per test run.
+const SEEDS: u64 = 190;
 /// Seeds that failed once, each with the bug that it found.
 const FAILED_ONCE: &str = include_str!("../failed_once.txt");
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', not a number")))
+}
+
+fn first_seed() -> u64 {
+    number("MAINSTAY_BASE").unwrap_or(1)
 }
 
 /// Writes to stderr directly, because the test harness hides the output of successful tests.
@@ -28,14 +32,14 @@ fn assert_passed(summary: &Summary) {
 }
 
 #[test]
-fn random_seeds_pass() {
-    let base = number("MAINSTAY_BASE").unwrap_or_else(rand::random);
-    let count = number("MAINSTAY_SEEDS").unwrap_or(RANDOM_SEEDS);
+fn consecutive_seeds_pass() {
+    let base = first_seed();
+    let count = number("MAINSTAY_SEEDS").unwrap_or(SEEDS);
     let campaign = Campaign { base, count, options: RunOptions::default() };
     let summary = campaign.run(|_| {});
     print_summary(&format!("seeds {base} to {}", base.wrapping_add(count - 1)), &summary);
     assert_passed(&summary);
-    if count >= RANDOM_SEEDS {
+    if count >= SEEDS {
         check_coverage(&summary.statistics, count);
     }
 }
@@ -90,10 +94,10 @@ fn seeds_that_once_failed_pass() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let base: u64 = rand::random();
+    let base = first_seed();
     for seed in base..base.saturating_add(20) {
         let (one, two) = (run(seed, RunOptions::default()), run(seed, RunOptions::default()));
-        assert_eq!((one.trace, one.events), (two.trace, two.events), "seed {seed} gave two different runs");
-        assert_eq!(one.violation.map(|v| v.what), two.violation.map(|v| v.what), "seed {seed}");
+        assert_eq!((one.trace, one.events), (two.trace, two.events), "two runs differ: MAINSTAY_BASE={seed}");
+        assert_eq!(one.violation.map(|v| v.what), two.violation.map(|v| v.what), "MAINSTAY_BASE={seed}");
     }
 }

@@ -1,5 +1,6 @@
 //! Batches that form a log, and log events to wait for.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +15,25 @@ use mainstay_storage::{
 use parking_lot::{Condvar, Mutex};
 
 pub(crate) const GROUP: GroupId = GroupId(3);
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// A wait that takes longer than this hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Waits for a state that the log reports by no event.
+pub(crate) fn until(what: &str, reached: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !reached() {
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// `count` seeds from `MAINSTAY_BASE` on, by default from 0.
+pub(crate) fn seeds(count: u64) -> Range<u64> {
+    let base = std::env::var("MAINSTAY_BASE").map_or(0, |text| text.parse().unwrap());
+    // The test harness shows this line only if the test fails.
+    println!("repeat with: MAINSTAY_BASE={base}");
+    base..base.saturating_add(count)
+}
 
 pub(crate) fn options(directory: impl Into<PathBuf>) -> LogOptions {
     LogOptions {

@@ -2,7 +2,6 @@
 //! answered with a status code. Afterwards, the broker must still accept and deliver a message.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_broker::config::{Administrator, Auth, Config};
@@ -14,12 +13,10 @@ use prost::Message as _;
 use tonic::metadata::MetadataMap;
 
 use super::requests::{CALLS, Memory};
-use super::test_broker::{TestBroker, call, now};
+use super::test_broker::{TIMEOUT, TestBroker, call, now};
 use crate::{Input, InputBuilder};
 
 const SERVICE: &str = "/apache.rocketmq.v2.MessagingService";
-/// Longer than the broker holds any call.
-const TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum calls per input.
 const MAX_CALLS: usize = 8;
 
@@ -139,13 +136,12 @@ impl Session<'_> {
             let sent = self.answered("SendMessage", request).await;
             let sent = SendMessageResponse::decode(&*sent[0]).expect("an answer");
             assert_eq!(sent.status.expect("a status").code, Code::Ok as i32);
-            let second = || Some(prost_types::Duration { seconds: 1, nanos: 0 });
             let request = ReceiveMessageRequest {
                 group: group.clone(),
                 message_queue: Some(MessageQueue { topic: topic.clone(), id: -1, ..MessageQueue::default() }),
                 batch_size: 32,
                 invisible_duration: Some(prost_types::Duration { seconds: 30, nanos: 0 }),
-                long_polling_timeout: second(),
+                long_polling_timeout: Some(prost_types::Duration { seconds: 20, nanos: 0 }),
                 ..ReceiveMessageRequest::default()
             };
             let received = self.answered("ReceiveMessage", request.encode_to_vec()).await;

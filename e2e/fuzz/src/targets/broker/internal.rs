@@ -9,11 +9,11 @@ use mainstay_proto::{control, replication};
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
 
-use super::test_broker::{TestBroker, call};
+use super::test_broker::{TIMEOUT, TestBroker, call};
 use crate::{Input, InputBuilder};
 
 /// Timeout of a call. A timeout counts as an answer, because some calls wait.
-const TIMEOUT: Duration = Duration::from_millis(100);
+const CALL_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_CALLS: usize = 6;
 const MAX_FRAMES: usize = 8;
 /// How long a broker may take to serve again after the calls.
@@ -81,7 +81,13 @@ pub(in crate::targets) fn internal(bytes: &[u8]) {
         let more =
             if matches!(name, "Deliver" | "Refill") { usize::from(input.byte()) % MAX_FRAMES } else { 0 };
         frames.extend((0..more).map(|_| with_node_id(name, input.chunk(), node)));
-        broker.run(call(&broker.internal, &format!("{service}/{name}"), frames, MetadataMap::new(), TIMEOUT));
+        broker.run(call(
+            &broker.internal,
+            &format!("{service}/{name}"),
+            frames,
+            MetadataMap::new(),
+            CALL_TIMEOUT,
+        ));
     }
     broker.assert_healthy();
     status(broker);
@@ -115,13 +121,7 @@ fn with_node_id(name: &str, bytes: Bytes, node: u64) -> Bytes {
 
 fn status(broker: &TestBroker) -> control::StatusResponse {
     let path = format!("{CONTROL}/Status");
-    let answer = broker.run(call(
-        &broker.internal,
-        &path,
-        vec![Bytes::new()],
-        MetadataMap::new(),
-        Duration::from_secs(5),
-    ));
+    let answer = broker.run(call(&broker.internal, &path, vec![Bytes::new()], MetadataMap::new(), TIMEOUT));
     let bytes = answer.messages.first().cloned();
     let status = bytes.and_then(|bytes| control::StatusResponse::decode(bytes).ok());
     status.unwrap_or_else(|| panic!("no status: {:?}", answer.error))

@@ -19,8 +19,8 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-/// Timeout of every wait.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// A wait that takes longer than this hangs.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Inputs per broker. Then a new broker replaces it, to limit the memory.
 const MAX_INPUTS: u32 = 4000;
 const THREAD: &str = "fuzzed-broker";
@@ -54,6 +54,8 @@ impl TestBroker {
         );
         config.storage.segment_bytes = 4 << 20;
         config.topics.queues = 2;
+        // A slow machine must not make a send fail.
+        (config.flush.timeout, config.replication.ack_timeout) = (TIMEOUT, TIMEOUT);
         change(&mut config);
         let (broker, client, classic, internal) = runtime.block_on(async {
             let ports = Ports::bind(&config).await.expect("ports");

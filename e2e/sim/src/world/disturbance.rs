@@ -1,0 +1,82 @@
+//! Injects the single disturbance of a run, and measures the pause that it causes.
+
+use std::time::Duration;
+
+use super::faults::FaultEnd;
+use super::{SimEvent, World};
+use crate::broker::Input;
+use crate::disturbance::{Disturbance, Pause};
+use crate::time::{SECOND, Time};
+
+/// The length of a disturbance that ends by itself.
+const LENGTH: Time = 5 * SECOND;
+const HOUR_MS: i64 = 3_600_000;
+
+impl World {
+    pub(super) fn disturb(&mut self, disturbance: Disturbance) {
+        let Some((leader, _)) = self.leader() else {
+            return self.oracle.violated("disturbance", "the group has no leader yet".to_owned());
+        };
+        let follower = (leader + 1 + self.rng.index(2)) % self.machines.len();
+        self.trace.print(self.now, || format!("FAULT {disturbance:?}, leader {leader}, follower {follower}"));
+        self.elections_before = self.oracle.statistics.elections;
+        let end = self.now + LENGTH;
+        match disturbance {
+            Disturbance::LeaderKilled => self.kill(leader),
+            Disturbance::LeaderCutOff => {
+                self.isolate(leader);
+                self.unreachable = Some(leader);
+            }
+            Disturbance::LeadershipTransfer => self.input(leader, Input::StepDown { to: None }),
+            Disturbance::LeaderRestart => self.input(leader, Input::Stop),
+            Disturbance::RollingRestart => self.api.pods.iter_mut().for_each(|pod| pod.outdated = true),
+            Disturbance::FollowerRemovedAndAdded => {
+                self.remove_member(follower);
+                self.after(LENGTH, SimEvent::FaultEnds { what: FaultEnd::Removal });
+            }
+            Disturbance::FollowerRestart => self.input(follower, Input::Stop),
+            Disturbance::FollowerKilled => {
+                self.kill(follower);
+                self.restart_later(follower);
+            }
+            Disturbance::FollowerCutOff => {
+                self.isolate(follower);
+                self.after(LENGTH, SimEvent::FaultEnds { what: FaultEnd::Network });
+            }
+            Disturbance::FollowerSlowDisk => {
+                let machine = &mut self.machines[follower];
+                (machine.slow_by, machine.slow_until) = (2 * SECOND, end);
+            }
+            Disturbance::ClockJumps => {
+                self.machines[leader].clock.set(HOUR_MS);
+                self.machines[follower].clock.set(-HOUR_MS);
+            }
+            Disturbance::Freeze => {
+                self.machines.iter_mut().for_each(|machine| machine.paused_until = end);
+                self.operators.iter_mut().for_each(|operator| operator.paused_until = end);
+            }
+        }
+    }
+
+    /// Ends the observation of the disturbance. A change that the group has not completed by now is a violation.
+    pub(super) fn measure_pause(&mut self, disturbance: Disturbance) {
+        let is_complete = match disturbance {
+            Disturbance::RollingRestart => self.api.pods.iter().all(|pod| !pod.outdated),
+            Disturbance::FollowerRemovedAndAdded => self.oracle.statistics.membership_changes == 2,
+            _ => true,
+        };
+        if !is_complete {
+            self.oracle.violated("disturbance", format!("{disturbance:?} is not complete"));
+        }
+        self.unreachable = None;
+        let start = self.plan.fault_gap;
+        let sends = self.histories().into_iter().flat_map(|history| &history.sends);
+        let acknowledged = sends.filter_map(|send| send.outcome.ok().and(send.call.completed));
+        let times = acknowledged.map(|moment| moment.0 / 1000).filter(|at| *at > start);
+        let mut times: Vec<Time> = times.chain([start, self.now]).collect();
+        times.sort_unstable();
+        let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+        let elections = self.oracle.statistics.elections - self.elections_before;
+        self.pause = Pause { longest: Duration::from_micros(longest), elections };
+    }
+}
