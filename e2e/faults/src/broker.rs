@@ -3,15 +3,17 @@
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use mainstay_checker::timing;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
 use crate::clock::WallClock;
 use crate::network::{Host, address, in_network};
+use crate::wait::HANG_LIMIT;
 
 pub(crate) const CLIENT_PORT: u16 = 8081;
 pub(crate) const INTERNAL_PORT: u16 = 8082;
@@ -20,8 +22,14 @@ const HTTP_PORT: u16 = 8080;
 /// The flush interval in mode `Async`. It is long, so that a power cut really loses data.
 pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a planned stop may take.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The benchmark's bound for a planned stop.
+const MAX_STOP_TIME: Duration = Duration::from_secs(20);
+
+/// The settings of a [`Setup::patient`] broker in `[replication]` and in `[flush]`.
+const PATIENT: (&str, &str) = (
+    "lease = \"20s\"\nelection_min = \"20s\"\nelection_max = \"21s\"\nack_timeout = \"30s\"",
+    "timeout = \"30s\"",
+);
 
 /// The host name in routes. Clients of these tests know the addresses of the brokers and never resolve it.
 pub(crate) const ROUTE_HOST: &str = "brokers";
@@ -55,7 +63,7 @@ pub(crate) struct Setup {
     pub(crate) memory: Option<&'static str>,
     /// Size of the log between two snapshots. `None` uses the default.
     pub(crate) snapshot_every: Option<&'static str>,
-    /// Followers wait several seconds for a silent leader, so a busy machine alone causes no election.
+    /// Leases and timeouts outlast a freeze of the machine, so the machine alone causes no election and fails no call.
     pub(crate) patient: bool,
 }
 
@@ -157,6 +165,11 @@ impl Broker {
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
+    /// Whether the broker has logged `text`.
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
+        self.log_end(usize::MAX).contains(text)
+    }
+
     /// Peak memory of the process, in bytes.
     pub(crate) fn peak_memory(&self) -> Result<u64> {
         let id = self.child.as_ref().and_then(Child::id).context("the broker is not running")?;
@@ -182,7 +195,9 @@ impl Broker {
     pub(crate) async fn restart_with(&mut self, program: &Path) -> Result<()> {
         if self.is_running() {
             self.signal(Signal::SIGTERM)?;
-            let status = self.wait_exit(STOP_TIMEOUT).await?;
+            let began = Instant::now();
+            let status = self.wait_exit().await?;
+            timing::record("planned stop", "end of the broker", began.elapsed(), MAX_STOP_TIME);
             ensure!(status.success(), "{} ended with {status}:\n{}", self.name(), self.log_end(8));
         }
         program.clone_into(&mut self.program);
@@ -214,10 +229,10 @@ impl Broker {
     }
 
     /// Waits until the process ends by itself.
-    pub(crate) async fn wait_exit(&mut self, limit: Duration) -> Result<ExitStatus> {
+    pub(crate) async fn wait_exit(&mut self) -> Result<ExitStatus> {
         let child = self.child.as_mut().context("the broker is not running")?;
-        let Ok(status) = tokio::time::timeout(limit, child.wait()).await else {
-            bail!("{} is still running after {limit:?}", self.name());
+        let Ok(status) = tokio::time::timeout(HANG_LIMIT, child.wait()).await else {
+            bail!("{} is still running after {HANG_LIMIT:?}", self.name());
         };
         self.child = None;
         Ok(status?)
@@ -244,8 +259,7 @@ fn config(number: usize, members: usize, data: &Path, secret: &Path, setup: Setu
     let retention =
         setup.retention.map(|time| format!("retention = {{ time = \"{}ms\" }}", time.as_millis()));
     let snapshot_every = setup.snapshot_every.map(|size| format!("snapshot_every = \"{size}\""));
-    let times =
-        if setup.patient { "lease = \"4s\"\nelection_min = \"4s\"\nelection_max = \"5s\"" } else { "" };
+    let (times, flush_timeout) = if setup.patient { PATIENT } else { ("", "") };
     let limits = setup.memory.map(|memory| format!("[limits]\nmemory = \"{memory}\""));
     let flush = match setup.flush {
         Flush::Sync => "sync",
@@ -270,6 +284,7 @@ mode = "{mode}"
 [flush]
 type = "{flush}"
 interval = "{interval}ms"
+{flush_timeout}
 
 [storage]
 segment_bytes = "4MiB"

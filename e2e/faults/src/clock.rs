@@ -1,5 +1,5 @@
 //! The wall clock of a broker, which can be set while the broker runs. libfaketime reads the offset from a file. The
-//! monotonic clock is not affected.
+//! monotonic clock is not affected. A statically linked program does not load the library.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

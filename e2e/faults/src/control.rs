@@ -1,13 +1,17 @@
 //! Calls to the brokers on their internal port.
+//!
+//! The connections give up quickly, because brokers are paused and partitioned. So every call except that for a status
+//! is repeated until it succeeds.
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
+use mainstay_checker::timing;
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::control::{
-    CreateTopicRequest, Role, StatusRequest, StatusResponse, StepDownRequest, Topic, TopicType,
-    WatchMetadataRequest, WatchMetadataResponse,
+    CampaignRequest, CreateTopicRequest, Role, StatusRequest, StatusResponse, StepDownRequest, Topic,
+    TopicType, WatchMetadataRequest, WatchMetadataResponse,
 };
 use mainstay_proto::replication::HelloRequest;
 use mainstay_proto::replication::replication_client::ReplicationClient;
@@ -17,6 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::broker::{INTERNAL_PORT, SECRET};
 use crate::network::{Host, address};
+use crate::wait::{HANG_LIMIT, eventually};
 
 const CALL_TIMEOUT: Duration = Duration::from_millis(700);
 
@@ -44,6 +49,10 @@ impl Control {
         Ok(Self { channels, token: format!("Bearer {SECRET}").parse()? })
     }
 
+    pub(crate) fn brokers(&self) -> usize {
+        self.channels.len()
+    }
+
     /// The status of a broker, or `None` if it does not answer in time.
     pub(crate) async fn status(&self, broker: usize) -> Option<StatusResponse> {
         let mut client = ControlClient::new(self.channels[broker].clone());
@@ -57,43 +66,80 @@ impl Control {
         request
     }
 
-    pub(crate) async fn create_topic(
-        &self,
-        leader: usize,
-        name: &str,
-        kind: TopicType,
-    ) -> anyhow::Result<()> {
-        let topic = Topic { name: name.to_owned(), r#type: kind.into(), queues: 4, revision: 0 };
-        let request = self.request(CreateTopicRequest { topic: Some(topic) });
-        let mut client = AdminClient::new(self.channels[leader].clone());
-        client.create_topic(request).await.with_context(|| format!("create topic {name}"))?;
-        Ok(())
+    async fn leader(&self) -> anyhow::Result<usize> {
+        leader(&self.all().await).context("there is no writable leader")
+    }
+
+    pub(crate) async fn create_topic(&self, name: &str, kind: TopicType) -> anyhow::Result<()> {
+        eventually(&format!("the creation of topic {name}"), async || {
+            let topic = Topic { name: name.to_owned(), r#type: kind.into(), queues: 4, revision: 0 };
+            let request = self.request(CreateTopicRequest { topic: Some(topic) });
+            let mut client = AdminClient::new(self.channels[self.leader().await?].clone());
+            client.create_topic(request).await?;
+            Ok(())
+        })
+        .await
     }
 
     /// All topics, consumer groups and users, with a version that every change increases.
-    pub(crate) async fn metadata(&self, leader: usize) -> anyhow::Result<WatchMetadataResponse> {
-        let request = self.request(WatchMetadataRequest { after_version: 0, wait_ms: 0 });
-        let answer = AdminClient::new(self.channels[leader].clone()).watch_metadata(request).await;
-        Ok(answer.context("read the metadata")?.into_inner())
+    pub(crate) async fn metadata(&self) -> anyhow::Result<WatchMetadataResponse> {
+        eventually("the metadata", async || {
+            let request = self.request(WatchMetadataRequest { after_version: 0, wait_ms: 0 });
+            let mut client = AdminClient::new(self.channels[self.leader().await?].clone());
+            Ok(client.watch_metadata(request).await?.into_inner())
+        })
+        .await
     }
 
     /// The highest feature level that a broker supports.
     pub(crate) async fn feature_level(&self, broker: usize) -> anyhow::Result<u32> {
-        let StatusResponse { cluster, group, member, node_id, .. } =
-            self.status(broker).await.context("the broker does not answer")?;
-        let request = self.request(HelloRequest { cluster, group, member, node_id });
-        let answer = ReplicationClient::new(self.channels[broker].clone()).hello(request).await;
-        Ok(answer.context("ask for the feature level")?.into_inner().feature_level)
+        eventually("the feature level", async || {
+            let StatusResponse { cluster, group, member, node_id, .. } =
+                self.status(broker).await.context("the broker does not answer")?;
+            let request = self.request(HelloRequest { cluster, group, member, node_id });
+            let answer = ReplicationClient::new(self.channels[broker].clone()).hello(request).await?;
+            Ok(answer.into_inner().feature_level)
+        })
+        .await
     }
 
-    /// Transfers leadership from one broker to another.
-    pub(crate) async fn transfer_leadership(&self, from: usize, to: usize) -> anyhow::Result<()> {
-        let to = self.status(to).await.context("the new leader does not answer")?.node_id;
-        let timeout_ms = TRANSFER_TIMEOUT.as_millis() as u64;
-        let request = self.request(StepDownRequest { to_node_id: Some(to), timeout_ms });
-        let mut client = ControlClient::new(self.channels[from].clone());
-        let answer = client.step_down(request).await?.into_inner();
-        ensure!(answer.accepted, "the leadership transfer was rejected: {}", answer.reason);
+    /// Makes the first broker of a new group campaign, without waiting for its election timeout.
+    pub(crate) async fn elect_first_leader(&self) -> anyhow::Result<()> {
+        eventually("the first election", async || {
+            let status = self.status(0).await.context("the broker does not answer")?;
+            if status.leader_node_id.is_some() {
+                return Ok(());
+            }
+            if status.role() == Role::Follower {
+                let request = self.request(CampaignRequest {
+                    epoch: status.highest.map_or(0, |epoch| epoch.number) + 1,
+                    valid_ms: HANG_LIMIT.as_millis() as u64,
+                    as_of_clock_ms: status.clock_ms,
+                });
+                ControlClient::new(self.channels[0].clone()).campaign(request).await?;
+            }
+            bail!("{}", describe(&status))
+        })
+        .await
+    }
+
+    /// Transfers leadership to this broker, and waits until it leads. Only a slow machine excuses a second order.
+    pub(crate) async fn transfer_leadership(&self, to: usize) -> anyhow::Result<()> {
+        let mut orders = 0;
+        eventually("the leadership transfer", async || {
+            let from = self.leader().await?;
+            if from == to {
+                return Ok(());
+            }
+            let to_node_id = Some(self.status(to).await.context("the new leader does not answer")?.node_id);
+            let timeout_ms = TRANSFER_TIMEOUT.as_millis() as u64;
+            let request = self.request(StepDownRequest { to_node_id, timeout_ms });
+            orders += 1;
+            let answer = ControlClient::new(self.channels[from].clone()).step_down(request).await?;
+            bail!("broker {from} was the leader, and answered {:?}", answer.into_inner())
+        })
+        .await?;
+        timing::record_count("leadership transfer", "orders", orders, 1);
         Ok(())
     }
 

@@ -12,11 +12,10 @@ use crate::control::{self, Control, describe};
 use crate::disk::{Disk, UnsyncedPages};
 use crate::log::{Log, seconds};
 use crate::network::Network;
+use crate::wait::HANG_LIMIT;
 
 pub(crate) const MEMBERS: usize = 3;
 
-/// Time limit for a group to start, or to recover from a fault.
-pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where the brokers store their data.
@@ -67,7 +66,10 @@ impl Group {
             broker.start()?;
         }
         let began = Instant::now();
-        let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+        if setup.patient && members > 1 {
+            group.control.elect_first_leader().await?;
+        }
+        let leader = group.wait_leader().await?;
         log.print(format!(
             "brokers started: {members} ({:?}, flush {:?}); {} is the leader after {}",
             setup.mode,
@@ -91,39 +93,50 @@ impl Group {
     }
 
     /// Waits for a writable leader.
-    pub(crate) async fn wait_leader(&mut self, limit: Duration) -> Result<usize> {
-        self.wait("a writable leader", limit, |statuses| {
+    pub(crate) async fn wait_leader(&mut self) -> Result<usize> {
+        self.wait("a writable leader", |statuses| {
             control::leader(statuses).map(Ok).unwrap_or_else(|| Err("there is none".to_owned()))
         })
         .await
     }
 
     /// Waits for a writable leader other than `other`.
-    pub(crate) async fn wait_other_leader(&mut self, other: usize, limit: Duration) -> Result<usize> {
-        self.wait("another writable leader", limit, |statuses| match control::leader(statuses) {
+    pub(crate) async fn wait_other_leader(&mut self, other: usize) -> Result<usize> {
+        self.wait("another writable leader", |statuses| match control::leader(statuses) {
             Some(leader) if leader != other => Ok(leader),
             _ => Err("there is no other one".to_owned()),
         })
         .await
     }
 
+    /// Waits until all brokers answer, and returns the number of the newest epoch.
+    pub(crate) async fn epoch(&mut self) -> Result<u64> {
+        self.wait("the epochs of all brokers", |statuses| {
+            statuses.iter().try_fold(0, |newest: u64, status| {
+                let status = status.as_ref().ok_or("a broker does not answer")?;
+                Ok(newest.max(status.epoch.as_ref().map_or(0, |epoch| epoch.number)))
+            })
+        })
+        .await
+    }
+
     /// Waits until all brokers have the same log, committed and applied. This only works after all clients have
     /// stopped.
-    pub(crate) async fn wait_converged(&mut self, limit: Duration) -> Result<u64> {
-        self.wait("all brokers to have the same log", limit, |statuses| match control::difference(statuses) {
+    pub(crate) async fn wait_converged(&mut self) -> Result<u64> {
+        self.wait("all brokers to have the same log", |statuses| match control::difference(statuses) {
             None => Ok(statuses[0].as_ref().map_or(0, |status| status.commit_index)),
             Some(difference) => Err(difference),
         })
         .await
     }
 
-    /// Waits until every broker answers, knows the leader, and reports no problem.
-    pub(crate) async fn wait_healthy(&mut self, limit: Duration) -> Result<()> {
-        self.wait("all brokers to be healthy", limit, |statuses| {
+    /// Waits until every broker answers, knows the leader, reports no problem, and has caught up after a power cut.
+    pub(crate) async fn wait_healthy(&mut self) -> Result<()> {
+        self.wait("all brokers to be healthy", |statuses| {
             let unhealthy = statuses.iter().position(|status| {
-                status
-                    .as_ref()
-                    .is_none_or(|status| !status.problem.is_empty() || status.leader_node_id.is_none())
+                status.as_ref().is_none_or(|status| {
+                    !status.problem.is_empty() || status.catching_up || status.leader_node_id.is_none()
+                })
             });
             unhealthy.map_or(Ok(()), |number| Err(format!("broker {number} is not")))
         })
@@ -133,7 +146,6 @@ impl Group {
     async fn wait<T>(
         &mut self,
         what: &str,
-        limit: Duration,
         mut condition: impl FnMut(&[Option<StatusResponse>]) -> Result<T, String>,
     ) -> Result<T> {
         let began = Instant::now();
@@ -144,9 +156,12 @@ impl Group {
                 Err(missing) => missing,
             };
             self.check_running()?;
-            if began.elapsed() > limit {
+            if began.elapsed() > HANG_LIMIT {
                 let described: Vec<String> = statuses.iter().flatten().map(describe).collect();
-                bail!("timed out after {limit:?} waiting for {what}: {missing}\n{}", described.join("\n"));
+                bail!(
+                    "timed out after {HANG_LIMIT:?} waiting for {what}: {missing}\n{}",
+                    described.join("\n")
+                );
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -3,19 +3,32 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-/// Prints lines with the time since the start.
+use parking_lot::Mutex;
+
+/// Collects the lines, which are shown if the scenario fails.
 #[derive(Debug)]
 pub(crate) struct Log {
     began: Instant,
+    lines: Mutex<Vec<String>>,
+    /// Whether each line also goes to stderr at once.
+    echo: bool,
 }
 
 impl Log {
-    pub(crate) fn start() -> Self {
-        Self { began: Instant::now() }
+    pub(crate) fn start(echo: bool) -> Self {
+        Self { began: Instant::now(), lines: Mutex::default(), echo }
     }
 
     pub(crate) fn print(&self, what: impl Display) {
-        println!("    {:>5.1} s  {what}", self.began.elapsed().as_secs_f64());
+        let line = format!("    {:>5.1} s  {what}", self.began.elapsed().as_secs_f64());
+        if self.echo {
+            eprintln!("{line}");
+        }
+        self.lines.lock().push(line);
+    }
+
+    pub(crate) fn text(&self) -> String {
+        self.lines.lock().join("\n")
     }
 }
 

@@ -10,12 +10,14 @@ mod clock;
 mod control;
 mod disk;
 mod group;
+mod leaders;
 mod log;
 mod network;
 mod runner;
 mod sandbox;
 mod scenarios;
 mod traffic;
+mod wait;
 mod world;
 
 use std::path::{Path, PathBuf};
@@ -24,10 +26,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::runner::Plan;
-use crate::scenarios::{FAULTS, Scenario, UPGRADES};
+use crate::scenarios::{FAULTS, Scenario, UNDISTURBED, UPGRADES};
+use crate::world::Programs;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -41,6 +43,9 @@ struct Arguments {
     /// Path of the broker program; by default next to this program
     #[arg(long)]
     broker: Option<PathBuf>,
+    /// A dynamically linked broker program for the scenario `clocks`, if that of --broker is static
+    #[arg(long, value_name = "PROGRAM")]
+    dynamic_broker: Option<PathBuf>,
     /// Broker program of the previous version. Runs the scenarios that upgrade it, and no others
     #[arg(long, value_name = "PROGRAM")]
     upgrade_from: Option<PathBuf>,
@@ -53,9 +58,16 @@ struct Arguments {
     /// Minimum time for the faults, in seconds, in scenarios that can run for any time
     #[arg(long, default_value_t = 0)]
     seconds: u64,
-    /// First random seed; by default random
+    /// The random seed of the first round
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Run only the scenarios that record timings, and an undisturbed one. Without --upgrade-from, the rolling upgrade
+    /// starts from the tested version
     #[arg(long)]
-    seed: Option<u64>,
+    timed: bool,
+    /// Show the events of each scenario while it runs
+    #[arg(long)]
+    nocapture: bool,
     /// List the scenarios and stop
     #[arg(long)]
     list: bool,
@@ -73,14 +85,13 @@ fn main() -> ExitCode {
     let result = if sandbox::is_inside() { inside(&arguments) } else { outside(&arguments) };
     result.unwrap_or_else(|error| {
         eprintln!("mainstay-faults: {error:#}");
-        println!("0 passed, 1 failed");
         ExitCode::FAILURE
     })
 }
 
 fn outside(arguments: &Arguments) -> Result<ExitCode> {
     chosen(arguments)?;
-    program(arguments)?;
+    programs(arguments)?;
     sandbox::enter(std::env::args_os().skip(1)).map(ExitCode::from)
 }
 
@@ -88,49 +99,43 @@ fn inside(arguments: &Arguments) -> Result<ExitCode> {
     sandbox::prepare()?;
     let folder = &arguments.folder;
     std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-    let seed = arguments.seed.unwrap_or_else(|| rand::random::<u32>().into());
-    println!("seed {seed}");
-    let plan = Plan {
-        program: program(arguments)?,
-        previous: arguments.upgrade_from.as_deref().map(existing).transpose()?,
+    runner::run(Plan {
+        programs: programs(arguments)?,
         folder: folder.canonicalize()?,
         scenarios: chosen(arguments)?,
         repeat: arguments.repeat,
-        seed,
+        seed: arguments.seed,
         min_time: Duration::from_secs(arguments.seconds),
-    };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        tokio::select! {
-            all_well = runner::run(&plan) => Ok(if all_well? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
-            _ = interrupt.recv() => Ok(ExitCode::from(130)),
-            _ = terminate.recv() => Ok(ExitCode::from(143)),
-        }
+        echo: arguments.nocapture,
     })
 }
 
 fn chosen(arguments: &Arguments) -> Result<Vec<Scenario>> {
+    let mut scenarios = match (&arguments.upgrade_from, arguments.timed) {
+        (Some(_), _) => UPGRADES.to_vec(),
+        (None, true) => [&[UNDISTURBED], FAULTS, UPGRADES].concat(),
+        (None, false) => FAULTS.to_vec(),
+    };
+    scenarios.retain(|scenario| scenario.timed || !arguments.timed);
     let names = &arguments.names;
-    let all = if arguments.upgrade_from.is_some() { UPGRADES } else { FAULTS };
     for name in names {
-        ensure!(all.iter().any(|scenario| scenario.name == name), "there is no scenario {name}; see --list");
+        ensure!(
+            scenarios.iter().any(|scenario| scenario.name == name),
+            "there is no scenario {name}; see --list"
+        );
     }
-    let named = |scenario: &&Scenario| names.iter().any(|name| name == scenario.name);
-    if names.is_empty() {
-        return Ok(all.to_vec());
-    }
-    // Run it although it is known to fail.
-    let asked_for = |scenario: &Scenario| Scenario { known_failure: None, ..*scenario };
-    Ok(all.iter().filter(named).map(asked_for).collect())
+    scenarios.retain(|scenario| names.is_empty() || names.iter().any(|name| name == scenario.name));
+    Ok(scenarios)
 }
 
-fn program(arguments: &Arguments) -> Result<PathBuf> {
-    match &arguments.broker {
-        Some(path) => existing(path),
-        None => existing(&std::env::current_exe()?.with_file_name("mainstay-broker")),
-    }
+fn programs(arguments: &Arguments) -> Result<Programs> {
+    let beside = std::env::current_exe()?.with_file_name("mainstay-broker");
+    let tested = existing(arguments.broker.as_ref().unwrap_or(&beside))?;
+    Ok(Programs {
+        dynamic: existing(arguments.dynamic_broker.as_ref().unwrap_or(&tested))?,
+        previous: existing(arguments.upgrade_from.as_ref().unwrap_or(&tested))?,
+        tested,
+    })
 }
 
 fn existing(path: &Path) -> Result<PathBuf> {

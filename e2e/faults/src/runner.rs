@@ -1,118 +1,97 @@
-//! Runs the scenarios one by one, prints the results, and keeps the files of failed scenarios.
+//! Runs the scenarios one by one as tests, and keeps the files of failed scenarios.
 
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use futures::FutureExt;
+use libtest_mimic::{Arguments, Failed, Trial};
+use parking_lot::Mutex;
 
 use crate::group::MEMBERS;
+use crate::log::Log;
 use crate::network::Network;
 use crate::scenarios::Scenario;
-use crate::world::World;
-
-/// Time limit for one scenario.
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(180);
+use crate::wait::{HANG_LIMIT, eventually};
+use crate::world::{Programs, World};
 
 /// The scenarios to run, and how.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    pub(crate) program: PathBuf,
-    /// The broker program of the previous version, for scenarios that upgrade it.
-    pub(crate) previous: Option<PathBuf>,
+    pub(crate) programs: Programs,
     pub(crate) folder: PathBuf,
     pub(crate) scenarios: Vec<Scenario>,
     pub(crate) repeat: u32,
     pub(crate) seed: u64,
     pub(crate) min_time: Duration,
+    /// Whether the events of a scenario are shown while it runs.
+    pub(crate) echo: bool,
 }
 
-/// Runs all scenarios. Returns whether all passed.
-pub(crate) async fn run(plan: &Plan) -> Result<bool> {
-    let mut network = Network::create(MEMBERS)?;
-    let (mut passed, mut failed, mut skipped) = (0, Vec::new(), 0);
-    let began = Instant::now();
-    for round in 0..plan.repeat {
-        for scenario in &plan.scenarios {
-            if let Some(why) = scenario.known_failure {
-                println!("\ntest scenario {} ... skipped: {why}", scenario.name);
-                skipped += 1;
-                continue;
-            }
-            let seed = plan.seed.wrapping_add(u64::from(round));
-            println!("\n=== {}: {} (seed {seed})", scenario.name, scenario.description);
-            let started = Instant::now();
-            let result = run_one(plan, scenario, seed, &mut network).await;
-            let took = started.elapsed().as_secs_f64();
-            match result {
-                Ok(()) => {
-                    passed += 1;
-                    println!("test scenario {} ... ok ({took:.0} s)", scenario.name);
-                }
-                Err(error) => {
-                    println!("test scenario {} ... FAILED ({took:.0} s)\n    {error:#}", scenario.name);
-                    println!(
-                        "    seed {seed}; files in {}",
-                        keep_files(&folder(plan, scenario), round).display()
-                    );
-                    failed.push(scenario.name);
-                }
-            }
+/// Runs all scenarios, and prints the results as `cargo test` does.
+pub(crate) fn run(plan: Plan) -> Result<ExitCode> {
+    let network = Arc::new(Mutex::new(Network::create(MEMBERS)?));
+    let plan = Arc::new(plan);
+    let mut trials = Vec::new();
+    for seed in (0..plan.repeat).map(|round| plan.seed.wrapping_add(round.into())) {
+        for &scenario in &plan.scenarios {
+            let suffix = if plan.repeat > 1 { format!("::seed_{seed}") } else { String::new() };
+            let (plan, network) = (Arc::clone(&plan), Arc::clone(&network));
+            let test = move || test(&plan, &scenario, seed, &mut network.lock());
+            trials.push(Trial::test(format!("{}{suffix}", scenario.name), test));
         }
     }
-    println!("\ntotal: {:.0} s", began.elapsed().as_secs_f64());
-    for name in &failed {
-        println!("failed: {name}");
-    }
-    let skipped = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
-    println!("{passed} passed, {} failed{skipped}", failed.len());
-    Ok(failed.is_empty())
+    // All scenarios use the same network.
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::default() };
+    Ok(libtest_mimic::run(&arguments, trials).exit_code())
 }
 
-async fn run_one(plan: &Plan, scenario: &Scenario, seed: u64, network: &mut Network) -> Result<()> {
-    let limit = SCENARIO_TIMEOUT + plan.min_time * 2;
-    let result = {
-        let (program, previous) = (&plan.program, plan.previous.as_deref());
-        let folder = folder(plan, scenario);
-        let mut world = World::new(network, program, previous, folder, seed, plan.min_time)?;
-        let run = AssertUnwindSafe((scenario.run)(&mut world)).catch_unwind();
-        match tokio::time::timeout(limit, run).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(anyhow!("panicked")),
-            Err(_) => Err(anyhow!("not finished after {limit:?}")),
-        }
-    };
-    // Brokers and disks were dropped with the scenario.
-    network.unblock_all()?;
-    wait_for_processes().await?;
-    result
+fn test(plan: &Plan, scenario: &Scenario, seed: u64, network: &mut Network) -> Result<(), Failed> {
+    let (log, folder) = (Log::start(plan.echo), plan.folder.join(scenario.name));
+    let result = tokio::runtime::Runtime::new()?.block_on(async {
+        let world = World::new(network, &log, &plan.programs, folder.clone(), seed, plan.min_time)?;
+        let result = run_in(world, scenario).await;
+        // Brokers and disks were dropped with the scenario.
+        network.unblock_all()?;
+        let ended = wait_for_processes().await;
+        result.and(ended)
+    });
+    result.map_err(|error| {
+        let kept = keep_files(&folder, seed);
+        format!("{error:#}\n\n{}\nseed {seed}; files in {}", log.text(), kept.display()).into()
+    })
+}
+
+async fn run_in(mut world: World<'_>, scenario: &Scenario) -> Result<()> {
+    let limit = HANG_LIMIT * 4 + world.min_time * 2;
+    let run = AssertUnwindSafe((scenario.run)(&mut world)).catch_unwind();
+    match tokio::time::timeout(limit, run).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(_)) => Err(anyhow!("panicked")),
+        Err(_) => Err(anyhow!("not finished after {limit:?}")),
+    }
 }
 
 /// Waits until no other process is left in this namespace.
 async fn wait_for_processes() -> Result<()> {
-    let began = Instant::now();
-    loop {
+    eventually("all processes to end", async || {
         let processes = std::fs::read_dir("/proc")?.flatten().filter_map(|entry| {
             let id: u32 = entry.file_name().to_str()?.parse().ok()?;
             (id != std::process::id()).then_some(id)
         });
         let left: Vec<u32> = processes.collect();
-        if left.is_empty() {
-            return Ok(());
-        }
-        ensure!(began.elapsed() < Duration::from_secs(10), "processes {left:?} do not end");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-fn folder(plan: &Plan, scenario: &Scenario) -> PathBuf {
-    plan.folder.join(scenario.name)
+        ensure!(left.is_empty(), "{left:?} are left");
+        Ok(())
+    })
+    .await
 }
 
 /// Renames the folder of a failed scenario, so that the next run does not delete it.
-fn keep_files(folder: &Path, round: u32) -> PathBuf {
-    let kept = folder.with_extension(format!("failed-{round}"));
+fn keep_files(folder: &Path, seed: u64) -> PathBuf {
+    let kept = folder.with_extension(format!("failed-{seed}"));
     let _ = std::fs::remove_dir_all(&kept);
     match std::fs::rename(folder, &kept) {
         Ok(()) => kept,

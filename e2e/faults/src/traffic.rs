@@ -1,20 +1,22 @@
 //! The clients of a scenario, from their start to the check of their histories.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use mainstay_checker::{Durability, History, Moment, Options, Report, check_with, longest_pause};
-use parking_lot::Mutex;
+use anyhow::{Context, Result, bail};
+use mainstay_checker::{History, Moment, Options, Report, check_with, longest_pause};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::client::consume::Consumer;
 use crate::client::produce::{Load, Producer};
 use crate::client::progress::Progress;
-use crate::group::MEMBERS;
+use crate::group::{Group, MEMBERS};
+use crate::leaders::LeaderWatch;
 use crate::log::{Log, seconds};
+use crate::wait::{HANG_LIMIT, POLL_INTERVAL, eventually};
 
 /// The consumer group that receives during the whole scenario.
 pub(crate) const GROUP: &str = "billing";
@@ -23,12 +25,12 @@ pub(crate) const GROUP: &str = "billing";
 const AUDIT: &str = "audit";
 const RECEIVERS: usize = 4;
 const ALL: [usize; MEMBERS] = [0, 1, 2];
-/// If no message arrives for this time, the missing ones count as lost. It is longer than the visibility timeout
-/// of 10 s, after which messages come again.
+/// If the brokers have no message for this time, the missing ones count as lost. It is longer than the visibility
+/// timeout of 10 s, after which the messages of a lost answer come again.
 const DRAIN: Duration = Duration::from_secs(15);
-/// The same for scenarios that lose messages on purpose.
+/// The same for the audit in scenarios that lose messages on purpose, as long as no answer can have been lost. In this
+/// time, every earlier receive has ended.
 const DRAIN_WITH_LOSS: Duration = Duration::from_secs(4);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running producer and a running consumer.
 #[derive(Debug)]
@@ -39,11 +41,10 @@ pub(crate) struct Traffic {
     sending: JoinSet<Result<()>>,
     stop_sending: watch::Sender<bool>,
     receiving: RunningConsumer,
-    drain_timeout: Duration,
+    audit_drain: Duration,
     /// Whether the second consumer group reads all messages at the end.
     audit: bool,
-    /// When faults began, and when sends were acknowledged again. Meanwhile, the leader may have changed.
-    leader_lost: Mutex<Vec<Moment>>,
+    leaders: LeaderWatch,
 }
 
 /// A consumer group that is receiving.
@@ -83,8 +84,9 @@ pub(crate) struct CheckResult {
 }
 
 impl Traffic {
-    /// Starts the producer and the consumer. Their histories go to `folder`.
-    pub(crate) fn start(folder: &Path, load: &Load) -> Result<Self> {
+    /// Starts the producer and the consumer. Their histories go to the folder of `group`.
+    pub(crate) fn start(group: &Group, load: &Load) -> Result<Self> {
+        let (folder, leaders) = (group.folder(), LeaderWatch::start(&group.control));
         let progress = Arc::new(Progress::default());
         let producer = Arc::new(Producer::new(&ALL, folder, load, &progress)?);
         let (stop_sending, stopped) = watch::channel(false);
@@ -100,9 +102,9 @@ impl Traffic {
             sending,
             stop_sending,
             receiving,
-            drain_timeout: DRAIN,
+            audit_drain: DRAIN,
             audit: true,
-            leader_lost: Mutex::default(),
+            leaders,
         })
     }
 
@@ -112,7 +114,7 @@ impl Traffic {
 
     /// Says that messages will be lost, so that the end does not wait for them for long.
     pub(crate) fn expect_loss(&mut self) {
-        self.drain_timeout = DRAIN_WITH_LOSS;
+        self.audit_drain = DRAIN_WITH_LOSS;
     }
 
     /// Says that brokers delete old messages, so a new consumer group would not find all of them.
@@ -121,43 +123,24 @@ impl Traffic {
     }
 
     /// Waits for this many more acknowledged sends.
-    pub(crate) async fn acknowledge_more(&self, count: usize, limit: Duration) -> Result<()> {
+    pub(crate) async fn acknowledge_more(&self, count: usize) -> Result<()> {
         let wanted = self.progress.counts().acknowledged + count;
         let what = format!("{count} more acknowledged sends");
-        self.wait(&what, limit, |progress| (progress.counts().acknowledged >= wanted).then_some(())).await
+        self.wait(&what, |progress| (progress.counts().acknowledged >= wanted).then_some(())).await
     }
 
     /// Waits for the first acknowledged send that began after `moment`. Returns the time from `moment` to the
     /// acknowledgement.
-    pub(crate) async fn acknowledged_after(&self, moment: Moment, limit: Duration) -> Result<Duration> {
+    pub(crate) async fn acknowledged_after(&self, moment: Moment) -> Result<Duration> {
         let first = |progress: &Progress| progress.first_acknowledged_after(moment);
-        let first = self.wait("an acknowledgement after the fault", limit, first).await?;
-        self.leader_lost.lock().extend([moment, first]);
-        Ok(first.since(moment))
-    }
-
-    /// Waits for a send that was rejected after `moment`. Returns the error.
-    pub(crate) async fn refused_after(&self, moment: Moment, limit: Duration) -> Result<String> {
-        self.wait("a rejected send", limit, |progress| progress.refused_after(moment)).await
+        Ok(self.wait("an acknowledgement after the fault", first).await?.since(moment))
     }
 
     /// Waits until `condition` returns a value.
-    pub(crate) async fn wait<T>(
-        &self,
-        what: &str,
-        limit: Duration,
-        mut condition: impl FnMut(&Progress) -> Option<T>,
-    ) -> Result<T> {
-        let began = Instant::now();
-        loop {
-            if let Some(found) = condition(&self.progress) {
-                return Ok(found);
-            }
-            if began.elapsed() > limit {
-                bail!("timed out after {limit:?} waiting for {what}; so far {:?}", self.progress.counts());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    pub(crate) async fn wait<T>(&self, what: &str, condition: impl Fn(&Progress) -> Option<T>) -> Result<T> {
+        let progress = &*self.progress;
+        let state = || format!("so far {:?}, last refusal {:?}", progress.counts(), progress.last_refusal());
+        eventually(what, async || condition(progress).with_context(state)).await
     }
 
     /// Stops the producer.
@@ -170,22 +153,21 @@ impl Traffic {
     }
 
     /// Stops the producer, waits until the consumers have received the rest, and checks the histories. If messages do
-    /// not arrive in time, the checker reports them.
-    pub(crate) async fn finish(mut self, durability: Durability, log: &Log) -> Result<CheckResult> {
+    /// not arrive, the checker reports them.
+    pub(crate) async fn finish(mut self, log: &Log) -> Result<CheckResult> {
         self.stop_sending().await?;
         let mut paths = vec![self.producer.history.path().to_owned()];
+        let mut lost = HashSet::new();
         if self.audit {
             let audit = RunningConsumer::start(&self.folder, &self.producer.load, AUDIT, &self.progress)?;
-            tokio::join!(self.drain(GROUP, log), self.drain(AUDIT, log));
+            lost = self.drain(AUDIT, self.audit_drain, &lost, log).await;
             paths.push(audit.end().await?);
-        } else {
-            self.drain(GROUP, log).await;
         }
+        self.drain(GROUP, DRAIN, &lost, log).await;
         paths.push(self.receiving.end().await?);
         let read = |path: &PathBuf| History::read(path).context("read a history");
         let histories = paths.iter().map(read).collect::<Result<Vec<_>>>()?;
-        let options =
-            Options { durability, leader_lost: self.leader_lost.into_inner(), ..Options::default() };
+        let options = Options { leader_lost: self.leaders.leader_lost(&histories), ..Options::default() };
         let report = check_with(&histories, &options);
         for line in report.to_string().lines() {
             log.print(line);
@@ -196,37 +178,46 @@ impl Traffic {
         Ok(CheckResult { report, histories })
     }
 
-    /// Waits until the consumer group has received all acknowledged messages, or nothing has arrived for a while.
-    async fn drain(&self, group: &str, log: &Log) {
-        let began = Instant::now();
-        let mut last = (self.progress.missing(group), Instant::now());
-        while last.0 > 0 && last.1.elapsed() < self.drain_timeout {
-            tokio::time::sleep(POLL_INTERVAL).await;
+    /// Waits until the consumer group has received all acknowledged messages except the `lost` ones, or the brokers have
+    /// had nothing for it for the time `quiet`. Returns the missing messages.
+    ///
+    /// Silence proves nothing on a machine that freezes. Only an empty answer to a receive that began late enough does.
+    async fn drain(
+        &self,
+        group: &str,
+        quiet: Duration,
+        lost: &HashSet<String>,
+        log: &Log,
+    ) -> HashSet<String> {
+        let began = Moment::now();
+        loop {
+            let receives = self.progress.receives(group);
             let missing = self.progress.missing(group);
-            if missing != last.0 {
-                last = (missing, Instant::now());
+            let progressed = began.max(receives.last_message);
+            let disturbed = receives.last_failure.max(self.leaders.last_change());
+            let is_exhausted = receives.last_empty.since(progressed) >= quiet
+                && (disturbed < began || receives.last_empty.since(disturbed) >= DRAIN);
+            if missing.is_subset(lost) || is_exhausted || Moment::now().since(progressed) > HANG_LIMIT {
+                let took = seconds(Moment::now().since(began));
+                log.print(format!("{group} is missing {} acknowledged messages after {took}", missing.len()));
+                return missing;
             }
-        }
-        match last.0 {
-            0 => log.print(format!("{group} has received everything after {}", seconds(began.elapsed()))),
-            missing => log.print(format!("{group} is missing {missing} acknowledged messages")),
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl CheckResult {
-    /// Checks that there are no violations, and that enough messages were acknowledged to prove something.
-    pub(crate) fn ensure_clean(&self, acknowledged: u64) -> Result<()> {
-        ensure!(
-            self.report.passed(),
-            "the history checker found {} violations",
-            self.report.violations.len()
-        );
-        ensure!(
-            self.report.acknowledged >= acknowledged,
-            "only {} sends were acknowledged: too few to prove anything",
-            self.report.acknowledged
-        );
-        Ok(())
+    /// Checks that there are no violations.
+    pub(crate) fn ensure_clean(&self) -> Result<()> {
+        match self.report.violations.as_slice() {
+            [] => Ok(()),
+            all @ [first, ..] => bail!("{first} (the first of {} violations)", all.len()),
+        }
+    }
+
+    /// The longest time between two acknowledged sends.
+    pub(crate) fn longest_pause(&self) -> Result<Duration> {
+        Ok(longest_pause(&self.histories).context("nothing was acknowledged")?.length())
     }
 }

@@ -1,40 +1,54 @@
 //! The environment of a scenario: the network, a folder, a log, and random numbers.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use mainstay_checker::Durability;
+use anyhow::Result;
+use mainstay_checker::{Moment, timing};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::broker::Setup;
 use crate::client::produce::Load;
-use crate::group::{Disks, Group, RECOVERY_TIMEOUT};
+use crate::group::{Disks, Group};
 use crate::log::{Log, seconds};
 use crate::network::Network;
 use crate::traffic::{CheckResult, Traffic};
+
+/// The subject of recorded pauses.
+pub(crate) const PRODUCER: &str = "grpc producer";
+/// The benchmark's bound for the time from a fault to the next acknowledged send.
+pub(crate) const MAX_RECOVERY: Duration = Duration::from_secs(30);
+/// A history with fewer acknowledged sends proves too little.
+const MIN_ACKNOWLEDGED: usize = 300;
+
+/// The broker programs.
+#[derive(Debug)]
+pub(crate) struct Programs {
+    pub(crate) tested: PathBuf,
+    /// The tested version, linked dynamically.
+    pub(crate) dynamic: PathBuf,
+    /// The version that upgrades start from.
+    pub(crate) previous: PathBuf,
+}
 
 /// The environment for one run of a scenario.
 #[derive(Debug)]
 pub(crate) struct World<'a> {
     pub(crate) network: &'a mut Network,
-    pub(crate) log: Log,
+    pub(crate) log: &'a Log,
     pub(crate) rng: StdRng,
     /// Minimum time for the faults, in scenarios that can run for any time.
     pub(crate) min_time: Duration,
-    /// The broker program that is tested.
-    pub(crate) program: &'a Path,
-    /// The broker program of the previous version.
-    previous: Option<&'a Path>,
+    pub(crate) programs: &'a Programs,
     folder: PathBuf,
 }
 
 impl<'a> World<'a> {
     pub(crate) fn new(
         network: &'a mut Network,
-        program: &'a Path,
-        previous: Option<&'a Path>,
+        log: &'a Log,
+        programs: &'a Programs,
         folder: PathBuf,
         seed: u64,
         min_time: Duration,
@@ -44,45 +58,48 @@ impl<'a> World<'a> {
             _ => {}
         }
         std::fs::create_dir_all(&folder)?;
-        let rng = StdRng::seed_from_u64(seed);
-        Ok(Self { network, log: Log::start(), rng, min_time, program, previous, folder })
+        Ok(Self { network, log, rng: StdRng::seed_from_u64(seed), min_time, programs, folder })
     }
 
     /// Starts new brokers and waits for a leader.
     pub(crate) async fn group(&mut self, setup: impl Into<Setup>, disks: Disks) -> Result<Group> {
-        Group::start(self.program, &self.folder, setup.into(), disks, &self.log).await
+        let setup = setup.into();
+        let program = if setup.clocks { &self.programs.dynamic } else { &self.programs.tested };
+        Group::start(program, &self.folder, setup, disks, self.log).await
     }
 
     /// Starts new brokers of the previous version and waits for a leader.
     pub(crate) async fn previous_group(&self, setup: impl Into<Setup>) -> Result<Group> {
-        Group::start(self.previous()?, &self.folder, setup.into(), Disks::Real, &self.log).await
-    }
-
-    pub(crate) fn previous(&self) -> Result<&'a Path> {
-        self.previous.context("there is no broker program of the previous version")
+        Group::start(&self.programs.previous, &self.folder, setup.into(), Disks::Real, self.log).await
     }
 
     /// Starts the clients and waits for the first acknowledged messages.
     pub(crate) async fn traffic(&mut self, group: &Group, load: &Load) -> Result<Traffic> {
-        let traffic = Traffic::start(group.folder(), load)?;
-        traffic.acknowledge_more(50, RECOVERY_TIMEOUT).await?;
+        let traffic = Traffic::start(group, load)?;
+        traffic.acknowledge_more(50).await?;
         Ok(traffic)
     }
 
-    /// Checks that everything recovers after the last fault: the group accepts messages in time, all acknowledged
-    /// messages arrive, and all brokers have the same log. The result of the history checker is returned.
+    /// Waits until a send that began after `event` is acknowledged, and records the pause. `moment` must be taken after
+    /// the event, or a send from before it could count.
+    pub(crate) async fn record_pause(&self, traffic: &Traffic, event: &str, moment: Moment) -> Result<()> {
+        let took = traffic.acknowledged_after(moment).await?;
+        self.log.print(format!("{event}: first acknowledgement after {}", seconds(took)));
+        timing::record(event, PRODUCER, took, MAX_RECOVERY);
+        Ok(())
+    }
+
+    /// Checks that everything recovers after the last fault: the group accepts messages, all acknowledged messages
+    /// arrive, and all brokers have the same log. The result of the history checker is returned.
     pub(crate) async fn recover_and_check(
         &mut self,
         group: &mut Group,
         traffic: Traffic,
-        durability: Durability,
     ) -> Result<CheckResult> {
-        let recovery = mainstay_checker::Moment::now();
-        let took = traffic.acknowledged_after(recovery, RECOVERY_TIMEOUT).await?;
-        self.log.print(format!("first acknowledgement {} after the last fault", seconds(took)));
-        traffic.acknowledge_more(50, RECOVERY_TIMEOUT).await?;
-        let result = traffic.finish(durability, &self.log).await?;
-        let index = group.wait_converged(RECOVERY_TIMEOUT).await?;
+        let lacking = MIN_ACKNOWLEDGED.saturating_sub(traffic.progress().counts().acknowledged);
+        traffic.acknowledge_more(lacking.max(50)).await?;
+        let result = traffic.finish(self.log).await?;
+        let index = group.wait_converged().await?;
         self.log.print(format!("all three brokers have the same log with {index} entries"));
         group.stop(self.network).await?;
         Ok(result)

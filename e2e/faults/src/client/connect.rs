@@ -13,14 +13,39 @@ use tonic::{ConnectError, Request, Status};
 use super::history::CallOutcome;
 use crate::broker::{CLIENT_PORT, ROUTE_HOST};
 use crate::network::{Host, address};
+use crate::wait::HANG_LIMIT;
 
 pub(crate) type Client = MessagingServiceClient<Channel>;
 
-/// Time limit for a call that does not wait for messages.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// Room for a message with a body of 4 MiB and its properties.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
+
+/// How long a client waits for a broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// Seconds, so that the client soon leaves a broker with a fault.
+    Short,
+    /// Longer than a freeze of the machine, for calls that must succeed.
+    Long,
+}
+
+impl Patience {
+    /// Time limit for a call that does not wait for messages.
+    pub(crate) const fn call_timeout(self) -> Duration {
+        match self {
+            Self::Short => Duration::from_secs(3),
+            Self::Long => HANG_LIMIT,
+        }
+    }
+
+    /// How long a receive waits for a message.
+    pub(crate) const fn long_poll(self) -> Duration {
+        match self {
+            Self::Short => Duration::from_secs(1),
+            Self::Long => Duration::from_secs(20),
+        }
+    }
+}
 
 /// One connection to each broker.
 #[derive(Debug, Clone)]
@@ -30,14 +55,16 @@ pub(crate) struct Brokers {
 }
 
 impl Brokers {
-    pub(crate) fn new(brokers: &[usize], id: &str) -> anyhow::Result<Self> {
+    pub(crate) fn new(brokers: &[usize], id: &str, patience: Patience) -> anyhow::Result<Self> {
         let client = |broker: &usize| {
             let uri = format!("http://{}:{CLIENT_PORT}", address(Host::Broker(*broker)));
-            let endpoint = Endpoint::from_shared(uri)?
-                .connect_timeout(Duration::from_secs(1))
-                .http2_keep_alive_interval(Duration::from_secs(2))
-                .keep_alive_timeout(Duration::from_secs(2))
-                .tcp_nodelay(true);
+            let mut endpoint = Endpoint::from_shared(uri)?.tcp_nodelay(true);
+            if patience == Patience::Short {
+                endpoint = endpoint
+                    .connect_timeout(Duration::from_secs(1))
+                    .http2_keep_alive_interval(Duration::from_secs(2))
+                    .keep_alive_timeout(Duration::from_secs(2));
+            }
             let client = MessagingServiceClient::new(endpoint.connect_lazy());
             Ok::<_, anyhow::Error>(client.max_decoding_message_size(MAX_ANSWER_BYTES))
         };

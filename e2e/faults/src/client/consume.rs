@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mainstay_checker::Moment;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::{
     AckMessageEntry, AckMessageRequest, Address, AddressScheme, Broker, Code, Endpoints, FilterExpression,
@@ -15,7 +16,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::connect::{
-    Brokers, CALL_TIMEOUT, is_route_host, outcome_of_error, outcome_of_status, resource, timed_out,
+    Brokers, Patience, is_route_host, outcome_of_error, outcome_of_status, resource, timed_out,
 };
 use super::history::{CallOutcome, Writer};
 use super::produce::{Kind, Load, delivery_fields};
@@ -23,7 +24,6 @@ use super::progress::Progress;
 
 /// The shortest allowed time, so that messages in a lost answer soon come again.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
-const LONG_POLL: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 const ACK_TRIES: usize = 3;
 const BATCH: i32 = 32;
@@ -36,6 +36,7 @@ pub(crate) struct Consumer {
     progress: Arc<Progress>,
     topic: String,
     group: String,
+    patience: Patience,
     pub(crate) visibility_timeout: Duration,
 }
 
@@ -52,11 +53,12 @@ impl Consumer {
         let order = if load.kind == Kind::Fifo { "fifo" } else { "concurrent" };
         let role = json!({"topic": load.topic, "group": group, "kind": "simple", "order": order});
         Ok(Self {
-            brokers: Brokers::new(brokers, group)?,
+            brokers: Brokers::new(brokers, group, load.patience)?,
             history: Writer::create(folder, group, role)?,
             progress: Arc::clone(progress),
             topic: load.topic.clone(),
             group: group.to_owned(),
+            patience: load.patience,
             visibility_timeout: VISIBILITY_TIMEOUT,
         })
     }
@@ -105,10 +107,8 @@ impl Consumer {
         };
         let request = QueryRouteRequest { topic: Some(resource(&self.topic)), endpoints: Some(endpoints) };
         let mut client = self.brokers.client(at);
-        let answer = tokio::time::timeout(
-            CALL_TIMEOUT,
-            client.query_route(self.brokers.request(request, CALL_TIMEOUT)),
-        );
+        let limit = self.patience.call_timeout();
+        let answer = tokio::time::timeout(limit, client.query_route(self.brokers.request(request, limit)));
         let queues = answer.await.ok()?.ok()?.into_inner().message_queues;
         let broker = queues.into_iter().next()?.broker?;
         let host = &broker.endpoints.as_ref()?.addresses.first()?.host;
@@ -133,7 +133,7 @@ impl Consumer {
             message_id: system.message_id,
             ..ForwardMessageToDeadLetterQueueRequest::default()
         };
-        let request = self.brokers.request(request, CALL_TIMEOUT);
+        let request = self.brokers.request(request, self.patience.call_timeout());
         let answer = self.brokers.client(0).forward_message_to_dead_letter_queue(request).await?;
         let outcome = outcome_of_status(&answer.into_inner().status.unwrap_or_default());
         ensure!(outcome == CallOutcome::Ok, "{} cannot give up a message: {outcome:?}", self.group);
@@ -143,7 +143,7 @@ impl Consumer {
     async fn receive(&self, broker: &Broker, at: usize) -> Result<(CallOutcome, Vec<Message>)> {
         let call = self.history.invoke("receive", json!({}))?;
         let mut messages = Vec::new();
-        let limit = LONG_POLL + CALL_TIMEOUT;
+        let (invoked, limit) = (Moment::now(), self.receive_timeout());
         let outcome = match tokio::time::timeout(limit, self.poll(broker, at, &mut messages)).await {
             Ok(outcome) => outcome,
             Err(_) => timed_out(),
@@ -156,7 +156,12 @@ impl Consumer {
             }
         }
         self.history.complete("receive", call, &outcome, json!({"count": messages.len()}))?;
+        self.progress.receive_ended(&self.group, invoked, &outcome, messages.len());
         Ok((outcome, messages))
+    }
+
+    fn receive_timeout(&self) -> Duration {
+        self.patience.long_poll() + self.patience.call_timeout()
     }
 
     async fn poll(&self, broker: &Broker, at: usize, messages: &mut Vec<Message>) -> CallOutcome {
@@ -175,12 +180,12 @@ impl Consumer {
             batch_size: BATCH,
             invisible_duration: self.visibility_timeout.try_into().ok(),
             auto_renew: false,
-            long_polling_timeout: LONG_POLL.try_into().ok(),
+            long_polling_timeout: self.patience.long_poll().try_into().ok(),
             attempt_id: None,
         };
         let mut client = self.brokers.client(at);
         let mut stream =
-            match client.receive_message(self.brokers.request(request, LONG_POLL + CALL_TIMEOUT)).await {
+            match client.receive_message(self.brokers.request(request, self.receive_timeout())).await {
                 Ok(stream) => stream.into_inner(),
                 Err(status) => return outcome_of_error(&status),
             };
@@ -236,9 +241,11 @@ impl Consumer {
             entries,
         };
         let mut client = self.brokers.client(at);
-        let limit = CALL_TIMEOUT + Duration::from_millis(200);
-        let answer =
-            tokio::time::timeout(limit, client.ack_message(self.brokers.request(request, CALL_TIMEOUT)));
+        let limit = self.patience.call_timeout() + Duration::from_millis(200);
+        let answer = tokio::time::timeout(
+            limit,
+            client.ack_message(self.brokers.request(request, self.patience.call_timeout())),
+        );
         let outcomes: Vec<CallOutcome> = match answer.await {
             Err(_) => vec![timed_out(); messages.len()],
             Ok(Err(status)) => vec![outcome_of_error(&status); messages.len()],
@@ -259,7 +266,11 @@ impl Consumer {
                 CallOutcome::Ok => self.progress.confirmed(),
                 // An invalid receipt handle stays invalid. Other errors can be temporary.
                 CallOutcome::Failed(why) if why.starts_with("InvalidReceiptHandle") => {}
-                CallOutcome::Failed(_) | CallOutcome::Unknown(_) => again.push(message),
+                CallOutcome::Failed(_) => again.push(message),
+                CallOutcome::Unknown(_) => {
+                    self.progress.unconfirmed();
+                    again.push(message);
+                }
             }
         }
         Ok(again)

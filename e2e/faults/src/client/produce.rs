@@ -12,7 +12,7 @@ use mainstay_proto::rocketmq::{Encoding, Message, MessageType, SendMessageReques
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::connect::{Brokers, CALL_TIMEOUT, outcome_of_error, outcome_of_status, resource, timed_out};
+use super::connect::{Brokers, Patience, outcome_of_error, outcome_of_status, resource, timed_out};
 use super::history::{CallOutcome, Writer, checksum};
 use super::progress::Progress;
 
@@ -42,6 +42,8 @@ pub(crate) struct Load {
     pub(crate) size: usize,
     /// Records every message as acknowledged before it is sent. The history checker must notice.
     pub(crate) acknowledge_early: bool,
+    /// Applies to the producer and to the consumers.
+    pub(crate) patience: Patience,
 }
 
 impl Default for Load {
@@ -53,6 +55,7 @@ impl Default for Load {
             rate: 400,
             size: 300,
             acknowledge_early: false,
+            patience: Patience::Short,
         }
     }
 }
@@ -76,7 +79,7 @@ impl Producer {
         progress: &Arc<Progress>,
     ) -> Result<Self> {
         Ok(Self {
-            brokers: Brokers::new(brokers, "producer")?,
+            brokers: Brokers::new(brokers, "producer", load.patience)?,
             history: Writer::create(folder, "producer", json!({"topic": load.topic}))?,
             progress: Arc::clone(progress),
             load: load.clone(),
@@ -128,18 +131,19 @@ impl Producer {
             self.progress.acknowledged(id, invoked);
         }
         let message = message(&self.load.topic, id, body, deliver_at, message_group);
-        let request = self.brokers.request(SendMessageRequest { messages: vec![message] }, CALL_TIMEOUT);
+        let timeout = self.load.patience.call_timeout();
+        let request = self.brokers.request(SendMessageRequest { messages: vec![message] }, timeout);
         let mut client = self.brokers.client(broker);
         let answer =
-            tokio::time::timeout(CALL_TIMEOUT + Duration::from_millis(200), client.send_message(request))
-                .await;
+            tokio::time::timeout(timeout + Duration::from_millis(200), client.send_message(request)).await;
         let (outcome, offset) = match answer {
             Err(_) => (timed_out(), None),
             Ok(Err(status)) => (outcome_of_error(&status), None),
             Ok(Ok(response)) => {
-                let entry = response.into_inner().entries.into_iter().next().unwrap_or_default();
+                let response = response.into_inner();
+                let entry = response.entries.into_iter().next().unwrap_or_default();
                 (
-                    outcome_of_status(&entry.status.unwrap_or_default()),
+                    outcome_of_status(&entry.status.or(response.status).unwrap_or_default()),
                     deliver_at.is_none().then_some(entry.offset),
                 )
             }

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use mainstay_checker::{Durability, Moment};
+use anyhow::{Context, Result, ensure};
+use mainstay_checker::{Moment, timing};
 use mainstay_proto::control::TopicType;
 
 use crate::broker::{Flush, Mode, Setup};
 use crate::client::produce::{Kind, Load};
-use crate::group::{Disks, Group, MEMBERS, RECOVERY_TIMEOUT};
-use crate::log::seconds;
+use crate::group::{Disks, Group, MEMBERS};
 use crate::traffic::{CheckResult, GROUP, Traffic};
 use crate::world::World;
 
@@ -18,26 +17,34 @@ const DELAY: Duration = Duration::from_secs(2);
 const HOUR: i64 = 3600;
 /// After this many sends, all messages that were waiting when the clock was set are due.
 const SENDS_PER_CLOCK: usize = 250;
-/// How late messages may be without a failover.
+/// The benchmark's bound for how late messages are without a failover.
 const MAX_LATENESS: Duration = Duration::from_millis(250);
 
 pub(super) async fn set(world: &mut World<'_>) -> Result<()> {
     let setup = Setup { clocks: true, ..Setup::from((Mode::Raft, Flush::Sync)) };
     let mut group = world.group(setup, Disks::Real).await?;
-    let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
-    group.control.create_topic(leader, TOPIC, TopicType::Delay).await?;
+    group.control.create_topic(TOPIC, TopicType::Delay).await?;
     let load = Load { topic: TOPIC.to_owned(), rate: 100, kind: Kind::Delay(DELAY), ..Load::default() };
     let traffic = world.traffic(&group, &load).await?;
-    for hours in [1, 0, -1, 0] {
-        let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
-        group.brokers[leader].set_clock(hours * HOUR)?;
-        world.log.print(format!("the leader's clock is off by {hours:+} h"));
-        traffic.acknowledge_more(SENDS_PER_CLOCK, RECOVERY_TIMEOUT).await?;
+    for hours in [1, -1] {
+        let leader = group.wait_leader().await?;
+        let broker = &group.brokers[leader];
+        // The same clock is set back even after an election, because the group only survives one wrong clock.
+        for hours in [hours, 0] {
+            broker.set_clock(hours * HOUR)?;
+            world.log.print(format!("the clock of {} is off by {hours:+} h", broker.name()));
+            traffic.acknowledge_more(SENDS_PER_CLOCK).await?;
+        }
+        ensure!(
+            broker.has_logged("wall clock"),
+            "{} did not notice its clock, so nothing was tested; a static program needs --dynamic-broker",
+            broker.name()
+        );
     }
     for hours in [1, -1] {
         wrong_from_the_start(world, &mut group, &traffic, hours).await?;
     }
-    let result = world.recover_and_check(&mut group, traffic, Durability::Full).await?;
+    let result = world.recover_and_check(&mut group, traffic).await?;
     check_lateness(world, &result)
 }
 
@@ -48,40 +55,32 @@ async fn wrong_from_the_start(
     traffic: &Traffic,
     hours: i64,
 ) -> Result<()> {
-    let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+    let leader = group.wait_leader().await?;
     let wrong = (leader + 1) % MEMBERS;
     group.kill(&[wrong]).await?;
     group.brokers[wrong].set_clock(hours * HOUR)?;
     group.start_stopped()?;
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    traffic.acknowledge_more(50, RECOVERY_TIMEOUT).await?;
-    let transferred = Moment::now();
-    group.control.transfer_leadership(leader, wrong).await?;
-    let now = group.wait_other_leader(leader, RECOVERY_TIMEOUT).await?;
-    ensure!(now == wrong, "{} is the leader instead of {}", group.name(now), group.name(wrong));
-    let took = traffic.acknowledged_after(transferred, RECOVERY_TIMEOUT).await?;
-    world.log.print(format!(
-        "a broker with a clock off by {hours:+} h is the leader; first acknowledgement after {}",
-        seconds(took)
-    ));
-    traffic.acknowledge_more(SENDS_PER_CLOCK, RECOVERY_TIMEOUT).await?;
+    group.wait_healthy().await?;
+    traffic.acknowledge_more(50).await?;
+    group.control.transfer_leadership(wrong).await?;
+    world.log.print(format!("a broker with a clock off by {hours:+} h is the leader"));
+    world.record_pause(traffic, "new leader with a wrong clock", Moment::now()).await?;
+    traffic.acknowledge_more(SENDS_PER_CLOCK).await?;
     group.brokers[wrong].set_clock(0)?;
     Ok(())
 }
 
 fn check_lateness(world: &World<'_>, result: &CheckResult) -> Result<()> {
-    result.ensure_clean(5 * SENDS_PER_CLOCK as u64)?;
+    result.ensure_clean()?;
     let counts = result.report.groups.get(&format!("{TOPIC}/{GROUP}"));
     let late = counts.map(|counts| counts.lateness.as_slice()).unwrap_or_default();
-    let of = |percent: usize| late.get(late.len() * percent / 100).copied().unwrap_or(Duration::MAX);
-    let (half, most) = (of(50), of(90));
+    let of = |percent: usize| late.get(late.len() * percent / 100).copied().context("no message arrived");
+    let (half, most) = (of(50)?, of(90)?);
     world.log.print(format!(
         "messages were late by {half:?} (median) and {most:?} (90th percentile), never early"
     ));
+    timing::record("wall clocks set", "median lateness of delayed messages", half, MAX_LATENESS);
     // The remaining messages may be delayed by a failover.
-    ensure!(
-        half <= MAX_LATENESS && most <= 4 * MAX_LATENESS,
-        "messages were late by {half:?} (median) and {most:?} (90th percentile)"
-    );
+    timing::record("wall clocks set", "lateness of nine in ten delayed messages", most, 4 * MAX_LATENESS);
     Ok(())
 }

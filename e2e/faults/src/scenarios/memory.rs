@@ -1,21 +1,24 @@
 //! Brokers with little memory, and clients that ask for a lot. Some consumers request many large messages, and some of
 //! them never read the answers. Others only want a few small messages.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use mainstay_checker::timing;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::{
-    Code, Encoding, Message, MessageQueue, MessageType, ReceiveMessageRequest, SendMessageRequest,
-    SystemProperties,
+    AckMessageEntry, AckMessageRequest, Code, Encoding, Message, MessageQueue, MessageType,
+    ReceiveMessageRequest, SendMessageRequest, SystemProperties,
 };
 
 use crate::broker::{Flush, Mode, Setup};
-use crate::client::connect::{Brokers, resource};
-use crate::group::{Disks, MEMBERS, RECOVERY_TIMEOUT};
+use crate::client::connect::{Brokers, Patience, resource};
+use crate::group::{Disks, MEMBERS};
 use crate::log::seconds;
+use crate::wait::{HANG_LIMIT, eventually};
 use crate::world::World;
 
 /// The memory budget of each broker, and the limit for the memory of its process.
@@ -31,11 +34,12 @@ const GREEDY: usize = 20;
 /// Consumers that request large messages but never read the answer.
 const STUCK: usize = 30;
 const SMALL_CONSUMERS: usize = 100;
-/// Time limit for one request.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The messages of an answer that a freeze of the machine has lost come again after this time. On an undisturbed
+/// machine, no consumer may have to wait for that.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(super) async fn memory_pressure(world: &mut World<'_>) -> Result<()> {
-    let setup = Setup { memory: Some(BUDGET), ..Setup::from((Mode::Raft, Flush::Sync)) };
+    let setup = Setup { memory: Some(BUDGET), patient: true, ..Setup::from((Mode::Raft, Flush::Sync)) };
     let mut group = world.group(setup, Disks::Real).await?;
     let began = Instant::now();
     loop {
@@ -44,7 +48,9 @@ pub(super) async fn memory_pressure(world: &mut World<'_>) -> Result<()> {
         let stuck: Vec<_> = (0..STUCK).map(|number| tokio::spawn(never_read(round, number))).collect();
         let greedy = try_join_all((0..GREEDY).map(|number| read_large(round, number)));
         let small = try_join_all((0..SMALL_CONSUMERS).map(|number| read_small(round, number)));
+        let asked = Instant::now();
         tokio::try_join!(greedy, small)?;
+        timing::record("little memory", "serving all consumers", asked.elapsed(), VISIBILITY_TIMEOUT);
         stuck.iter().for_each(tokio::task::JoinHandle::abort);
         world.log.print(format!(
             "after {}: {GREEDY} consumers received {LARGE_MESSAGES} large messages each, {SMALL_CONSUMERS} received \
@@ -66,12 +72,12 @@ pub(super) async fn memory_pressure(world: &mut World<'_>) -> Result<()> {
             MAX_PROCESS_MEMORY >> 20
         );
     }
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
+    group.wait_healthy().await?;
     group.stop(world.network).await
 }
 
 fn brokers(id: &str) -> Result<Brokers> {
-    Brokers::new(&(0..MEMBERS).collect::<Vec<_>>(), id)
+    Brokers::new(&(0..MEMBERS).collect::<Vec<_>>(), id, Patience::Long)
 }
 
 fn message(topic: &str, id: String, body: Bytes) -> Message {
@@ -90,19 +96,13 @@ fn message(topic: &str, id: String, body: Bytes) -> Message {
 
 /// Sends a message until it is stored.
 async fn send(brokers: &Brokers, number: usize, message: Message) -> Result<()> {
-    let began = Instant::now();
-    loop {
-        let request = brokers.request(SendMessageRequest { messages: vec![message.clone()] }, TIMEOUT);
-        match brokers.client(number).send_message(request).await {
-            Ok(answer)
-                if answer.get_ref().status.as_ref().is_some_and(|status| status.code() == Code::Ok) =>
-            {
-                return Ok(());
-            }
-            answer if began.elapsed() > TIMEOUT => bail!("a message could not be stored: {answer:?}"),
-            _ => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    }
+    eventually("a message to be stored", async || {
+        let request = brokers.request(SendMessageRequest { messages: vec![message.clone()] }, HANG_LIMIT);
+        let status = brokers.client(number).send_message(request).await?.into_inner().status;
+        ensure!(status.as_ref().is_some_and(|status| status.code() == Code::Ok), "{status:?}");
+        Ok(())
+    })
+    .await
 }
 
 async fn send_large(round: u128) -> Result<()> {
@@ -119,39 +119,51 @@ fn receive(topic: &str, group: String, size: i32) -> ReceiveMessageRequest {
         group: Some(resource(&group)),
         message_queue: Some(queue),
         batch_size: size,
-        invisible_duration: Some(prost_types::Duration { seconds: 600, nanos: 0 }),
+        invisible_duration: VISIBILITY_TIMEOUT.try_into().ok(),
         long_polling_timeout: Some(prost_types::Duration { seconds: 5, nanos: 0 }),
         ..ReceiveMessageRequest::default()
     }
 }
 
-/// Receives until `wanted` messages have arrived.
+/// Receives until `wanted` different messages have arrived.
 async fn receive_all(
     brokers: &Brokers,
     number: usize,
     ask: &ReceiveMessageRequest,
     wanted: usize,
 ) -> Result<()> {
-    let (began, mut got, mut last) = (Instant::now(), 0, None);
-    while got < wanted {
-        ensure!(began.elapsed() < 2 * TIMEOUT, "{:?} got {got} of {wanted} messages, {last:?}", ask.group);
-        let request = brokers.request(ask.clone(), TIMEOUT);
-        let mut answer = match brokers.client(number).receive_message(request).await {
-            Ok(answer) => answer.into_inner(),
-            Err(error) => {
-                last = Some(error);
-                continue;
-            }
-        };
-        loop {
-            match answer.message().await {
-                Ok(Some(part)) => got += usize::from(matches!(part.content, Some(Content::Message(_)))),
-                Ok(None) => break,
-                Err(error) => {
-                    last = Some(error);
-                    break;
-                }
-            }
+    let (mut progressed, mut got, mut last) = (Instant::now(), HashSet::new(), Ok(()));
+    while got.len() < wanted {
+        let is_hanging = progressed.elapsed() > VISIBILITY_TIMEOUT + HANG_LIMIT;
+        ensure!(!is_hanging, "{:?} got {} of {wanted} messages, {last:?}", ask.group, got.len());
+        let mut entries = Vec::new();
+        last = receive_once(brokers, number, ask, &mut entries).await;
+        if entries.is_empty() {
+            continue;
+        }
+        progressed = Instant::now();
+        got.extend(entries.iter().map(|entry| entry.message_id.clone()));
+        // On a slow machine, redeliveries would otherwise crowd out the missing messages. A failure only costs time.
+        let topic = ask.message_queue.as_ref().and_then(|queue| queue.topic.clone());
+        let request = AckMessageRequest { group: ask.group.clone(), topic, entries };
+        let _ = brokers.client(number).ack_message(brokers.request(request, HANG_LIMIT)).await;
+    }
+    Ok(())
+}
+
+/// Adds an entry for each received message, even if the answer breaks off.
+async fn receive_once(
+    brokers: &Brokers,
+    number: usize,
+    ask: &ReceiveMessageRequest,
+    entries: &mut Vec<AckMessageEntry>,
+) -> Result<()> {
+    let request = brokers.request(ask.clone(), HANG_LIMIT);
+    let mut answer = brokers.client(number).receive_message(request).await?.into_inner();
+    while let Some(part) = answer.message().await? {
+        if let Some(Content::Message(Message { system_properties: Some(system), .. })) = part.content {
+            let receipt_handle = system.receipt_handle.unwrap_or_default();
+            entries.push(AckMessageEntry { message_id: system.message_id, receipt_handle, lite_topic: None });
         }
     }
     Ok(())
@@ -178,7 +190,7 @@ async fn read_small(round: u128, number: usize) -> Result<()> {
 async fn never_read(round: u128, number: usize) -> Result<()> {
     let brokers = brokers(&format!("stuck-{number}"))?;
     let ask = receive(LARGE, format!("stuck-{round}-{number}"), 32);
-    let request = brokers.request(ask, 10 * TIMEOUT);
+    let request = brokers.request(ask, 10 * HANG_LIMIT);
     let _answer = brokers.client(number).receive_message(request).await?;
     std::future::pending().await
 }

@@ -22,113 +22,121 @@ type Run = for<'a> fn(&'a mut World<'_>) -> Pin<Box<dyn Future<Output = Result<(
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) description: &'static str,
-    /// Why the scenario is known to fail. It then only runs if it is named on the command line.
-    pub(crate) known_failure: Option<&'static str>,
+    /// Whether the benchmark runs the scenario for the timings that it records.
+    pub(crate) timed: bool,
     pub(crate) run: Run,
 }
+
+/// The pause that those of the faults are compared with.
+pub(crate) const UNDISTURBED: Scenario = Scenario {
+    name: "undisturbed",
+    description: "no fault",
+    timed: true,
+    run: |world| Box::pin(processes::undisturbed(world)),
+};
 
 /// All faults, in the order in which they run.
 pub(crate) const FAULTS: &[Scenario] = &[
     Scenario {
         name: "kills",
         description: "SIGKILL of a follower, the leader, a majority, all at once; again and again under load",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(processes::kills(world)),
     },
     Scenario {
         name: "pauses",
         description: "SIGSTOP of the leader or a majority for longer than lease and election timeout, then SIGCONT",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(processes::pauses(world)),
     },
     Scenario {
         name: "leader_cut_off",
         description: "the leader is partitioned from the other brokers, then also from the clients",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(partitions::leader_cut_off(world)),
     },
     Scenario {
         name: "one_way",
         description: "the leader can send but not receive, then receive but not send",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(partitions::one_way(world)),
     },
     Scenario {
         name: "broken_link",
         description: "the leader and a follower cannot reach each other, both reach the third broker",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(partitions::broken_link(world)),
     },
     Scenario {
         name: "flapping",
         description: "random links are blocked, others every 300 ms",
-        known_failure: None,
+        timed: false,
         run: |world| Box::pin(partitions::flapping(world)),
     },
     Scenario {
         name: "failing_disk",
         description: "fsync or writes fail with EIO on a follower or the leader: that broker stops with an error",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(disks::failing_disk(world)),
     },
     Scenario {
         name: "full_disk",
         description: "the leader's disk is full: sends are rejected, receiving works, and retention frees space",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(disks::full_disk(world)),
     },
     Scenario {
         name: "slow_disk",
         description: "every fsync takes 400 ms longer, then a power cut of all: nothing was acknowledged too early",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(disks::slow_disk(world)),
     },
     Scenario {
         name: "little_memory",
         description: "brokers with little memory and greedy or stuck clients: all are served within the memory limit",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(memory::memory_pressure(world)),
     },
     Scenario {
         name: "power_cuts",
         description: "flush Sync: power cuts of one machine and of all, which lose some or all unsynced writes",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(power_cuts::flush_sync(world)),
     },
     Scenario {
         name: "power_cuts_flush_async",
         description: "flush Async: power cuts of one machine at a time, which lose unflushed writes",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(power_cuts::flush_async(world)),
     },
     Scenario {
         name: "forgetful_voter",
         description: "flush Async: a broker that lost acknowledged entries must not vote before it has them again",
-        known_failure: None,
+        timed: false,
         run: |world| Box::pin(power_cuts::forgetful_voter(world)),
     },
     Scenario {
         name: "flush_window",
         description: "flush Async: power cut of all: only the newest messages are lost, and the brokers agree",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(power_cuts::flush_window(world)),
     },
     Scenario {
         name: "clocks",
         description: "wall clocks that are an hour off: delayed messages arrive in time",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(clocks::set(world)),
     },
     Scenario {
         name: "lying_disks_are_caught",
         description: "test of the tests: disks that lie about fsync, then a power cut",
-        known_failure: None,
+        timed: false,
         run: |world| Box::pin(self_test::lying_disks(world)),
     },
     Scenario {
         name: "early_acks_are_caught",
         description: "test of the tests: a client that records acknowledgements it did not get",
-        known_failure: None,
+        timed: false,
         run: |world| Box::pin(self_test::early_acknowledgements(world)),
     },
 ];
@@ -138,13 +146,13 @@ pub(crate) const UPGRADES: &[Scenario] = &[
     Scenario {
         name: "rolling_upgrade",
         description: "three brokers of the previous version are replaced one by one under load, the leader last",
-        known_failure: None,
+        timed: true,
         run: |world| Box::pin(upgrade::rolling(world)),
     },
     Scenario {
         name: "previous_data",
         description: "a broker opens the data folder of the previous version and has everything that was in it",
-        known_failure: None,
+        timed: false,
         run: |world| Box::pin(upgrade::data_folder(world)),
     },
 ];

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use mainstay_checker::{Durability, Moment};
+use anyhow::Result;
+use mainstay_checker::{Moment, timing};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::broker::{Flush, Mode};
 use crate::client::produce::Load;
-use crate::group::{Disks, Group, MEMBERS, RECOVERY_TIMEOUT};
+use crate::group::{Disks, Group, MEMBERS};
 use crate::log::seconds;
 use crate::network::{Host, Link, both_directions};
 use crate::traffic::Traffic;
@@ -18,6 +18,8 @@ use crate::world::World;
 
 /// How long a partition lasts. It is longer than lease and election timeout together.
 const PARTITION_TIME: Duration = Duration::from_secs(4);
+/// How often the blocked links change at least in `flapping`.
+const FLAPS: usize = 24;
 
 async fn begin(world: &mut World<'_>) -> Result<(Group, Traffic)> {
     let group = world.group((Mode::Raft, Flush::Sync), Disks::Real).await?;
@@ -30,7 +32,7 @@ fn others(broker: usize) -> impl Iterator<Item = Host> {
 }
 
 /// Blocks these links for a while and checks that the group recovers. With `new_leader`, another broker must become the
-/// leader.
+/// leader. Returns whether `leader` was seen to serve within the partition.
 async fn partition(
     world: &mut World<'_>,
     group: &mut Group,
@@ -38,95 +40,94 @@ async fn partition(
     (leader, new_leader): (usize, bool),
     links: Vec<Link>,
     what: &str,
-) -> Result<()> {
+) -> Result<bool> {
     let began = Instant::now();
     world.network.block_only(links)?;
-    // An earlier moment would count a send that was acknowledged before the partition.
     let moment = Moment::now();
-    world.log.print(format!("partitioned: {what} ({})", group.name(leader)));
+    world.log.print(format!("{what} ({})", group.name(leader)));
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let served = group.control.status(leader).await.is_some_and(|status| status.serving);
     if new_leader {
-        let new = group.wait_other_leader(leader, RECOVERY_TIMEOUT).await?;
+        let new = group.wait_other_leader(leader).await?;
         world.log.print(format!("{} is the new leader after {}", group.name(new), seconds(began.elapsed())));
     }
-    let took = traffic.acknowledged_after(moment, RECOVERY_TIMEOUT).await?;
-    world.log.print(format!("first acknowledgement after {}", seconds(took)));
+    world.record_pause(traffic, what, moment).await?;
     tokio::time::sleep(PARTITION_TIME.saturating_sub(began.elapsed())).await;
     world.network.unblock_all()?;
     let reconnected = Moment::now();
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    let took = traffic.acknowledged_after(reconnected, RECOVERY_TIMEOUT).await?;
-    world.log.print(format!("reconnected; first acknowledgement after {}", seconds(took)));
-    traffic.acknowledge_more(50, RECOVERY_TIMEOUT).await
+    group.wait_healthy().await?;
+    world.record_pause(traffic, "end of a partition", reconnected).await?;
+    traffic.acknowledge_more(50).await?;
+    Ok(served)
 }
 
 pub(super) async fn leader_cut_off(world: &mut World<'_>) -> Result<()> {
     let (mut group, traffic) = begin(world).await?;
-    for from_clients in [false, true] {
-        let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
-        let own = Host::Broker(leader);
-        let mut links: Vec<Link> = others(leader).flat_map(|other| both_directions(own, other)).collect();
-        let mut what = "the leader from the other brokers";
-        if from_clients {
-            links.extend(both_directions(own, Host::Clients));
-            what = "the leader from the other brokers and the clients";
-        }
-        // The clients cannot see which broker leads, so the other brokers must report the new leader.
-        partition(world, &mut group, &traffic, (leader, true), links, what).await?;
+    // A leader that is cut off must acknowledge nothing while its lease lasts. A freeze of the machine can use up the
+    // lease before any send arrives, and then the partition has not tested that.
+    while !cut_off(world, &mut group, &traffic, false).await? {}
+    cut_off(world, &mut group, &traffic, true).await?;
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
+}
+
+async fn cut_off(
+    world: &mut World<'_>,
+    group: &mut Group,
+    traffic: &Traffic,
+    from_clients: bool,
+) -> Result<bool> {
+    let leader = group.wait_leader().await?;
+    let own = Host::Broker(leader);
+    let mut links: Vec<Link> = others(leader).flat_map(|other| both_directions(own, other)).collect();
+    let mut what = "leader cut off from brokers";
+    if from_clients {
+        links.extend(both_directions(own, Host::Clients));
+        what = "leader cut off from brokers and clients";
     }
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    // The clients cannot see which broker leads, so the other brokers must report the new leader.
+    partition(world, group, traffic, (leader, true), links, what).await
 }
 
 pub(super) async fn one_way(world: &mut World<'_>) -> Result<()> {
     let (mut group, traffic) = begin(world).await?;
     for send_only in [true, false] {
-        let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+        let leader = group.wait_leader().await?;
         let own = Host::Broker(leader);
         let (links, what): (Vec<Link>, _) = if send_only {
-            (others(leader).map(|other| (other, own)).collect(), "the leader can send but not receive")
+            (others(leader).map(|other| (other, own)).collect(), "leader cannot receive")
         } else {
-            (others(leader).map(|other| (own, other)).collect(), "the leader can receive but not send")
+            (others(leader).map(|other| (own, other)).collect(), "leader cannot send")
         };
         partition(world, &mut group, &traffic, (leader, true), links, what).await?;
     }
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
 }
 
 pub(super) async fn broken_link(world: &mut World<'_>) -> Result<()> {
     let (mut group, traffic) = begin(world).await?;
-    let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+    let leader = group.wait_leader().await?;
     let followers: Vec<Host> = others(leader).collect();
     let follower = *followers.choose(&mut world.rng).unwrap_or(&followers[0]);
     let links = both_directions(Host::Broker(leader), follower).to_vec();
-    let epoch = |group: &Group| {
-        let control = group.control.clone();
-        async move {
-            let statuses = control.all().await;
-            statuses
-                .iter()
-                .flatten()
-                .filter_map(|status| status.epoch.as_ref())
-                .map(|epoch| epoch.number)
-                .max()
-        }
-    };
-    let before = epoch(&group).await;
-    partition(world, &mut group, &traffic, (leader, false), links, "the leader from one follower").await?;
-    let after = epoch(&group).await;
-    world.log.print(format!("epoch {before:?} before the fault, {after:?} after it"));
+    let event = "leader cut off from one follower";
+    let before = group.epoch().await?;
+    partition(world, &mut group, &traffic, (leader, false), links, event).await?;
+    let after = group.epoch().await?;
+    world.log.print(format!("epoch {before} before the fault, {after} after it"));
     // A leader with a majority must stay the leader. A broker without a majority must not start one election after
     // another.
-    let rise = after.unwrap_or(0).saturating_sub(before.unwrap_or(0));
-    ensure!(rise <= 2, "one broken link led to {rise} new epochs");
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    timing::record_count(event, "new epochs", after.saturating_sub(before), 2);
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
 }
 
 pub(super) async fn flapping(world: &mut World<'_>) -> Result<()> {
     let (mut group, traffic) = begin(world).await?;
-    let time = world.min_time.max(Duration::from_secs(8));
-    world.log.print(format!("other links are blocked every 300 ms for {}", seconds(time)));
+    world.log.print("other links are blocked every 300 ms");
     let before = traffic.progress().counts();
-    let until = Instant::now() + time;
-    while Instant::now() < until {
+    let began = Instant::now();
+    let mut round = 0;
+    while round < FLAPS || began.elapsed() < world.min_time {
+        round += 1;
         let mut links = Vec::new();
         for from in 0..MEMBERS {
             for to in (0..MEMBERS).filter(|to| *to != from) {
@@ -141,6 +142,6 @@ pub(super) async fn flapping(world: &mut World<'_>) -> Result<()> {
     world.network.unblock_all()?;
     let after = traffic.progress().counts();
     world.log.print(format!("{} sends acknowledged in this time", after.acknowledged - before.acknowledged));
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(100)
+    group.wait_healthy().await?;
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use mainstay_checker::{Durability, Moment, Options, check_with};
+use mainstay_checker::{Durability, Moment, Options, check_with, timing};
 use rand::Rng;
 
 use crate::broker::{FLUSH_INTERVAL, Flush, Mode};
 use crate::client::produce::Load;
-use crate::group::{Disks, Group, MEMBERS, RECOVERY_TIMEOUT};
+use crate::disk::FsyncMode;
+use crate::group::{Disks, Group, MEMBERS};
 use crate::log::seconds;
 use crate::traffic::Traffic;
 use crate::world::World;
@@ -31,9 +32,9 @@ async fn cut_power(
     which: &[usize],
     keep_some: bool,
 ) -> Result<()> {
-    let moment = Moment::now();
     let rng = keep_some.then_some(&mut world.rng);
     let unsynced = group.cut_power(which, rng).await?;
+    let moment = Moment::now();
     let names: Vec<_> = which.iter().map(|number| group.name(*number)).collect();
     world.log.print(format!(
         "power cut of {}: {} unsynced pages lost, {} had reached the disk",
@@ -42,15 +43,13 @@ async fn cut_power(
         unsynced.kept
     ));
     if which.len() == 1 {
-        let took = traffic.acknowledged_after(moment, RECOVERY_TIMEOUT).await?;
-        world.log.print(format!("first acknowledgement after {}", seconds(took)));
+        world.record_pause(traffic, "power cut of one broker", moment).await?;
     }
     group.start_stopped()?;
     let started = Moment::now();
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    let took = traffic.acknowledged_after(started, RECOVERY_TIMEOUT).await?;
-    world.log.print(format!("started again; first acknowledgement after {}", seconds(took)));
-    traffic.acknowledge_more(100, RECOVERY_TIMEOUT).await
+    group.wait_healthy().await?;
+    world.record_pause(traffic, "restart after a power cut", started).await?;
+    traffic.acknowledge_more(100).await
 }
 
 /// Cuts the power of one machine at a time. With flush `Sync`, also of all machines at once.
@@ -59,7 +58,7 @@ async fn repeated_cuts(world: &mut World<'_>, flush: Flush) -> Result<()> {
     let began = Instant::now();
     let mut round = 0;
     while round < 4 || began.elapsed() < world.min_time {
-        let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+        let leader = group.wait_leader().await?;
         let which = match (flush, round % 3) {
             (Flush::Sync, 1) => (0..MEMBERS).collect(),
             (_, 0) => vec![leader],
@@ -68,7 +67,7 @@ async fn repeated_cuts(world: &mut World<'_>, flush: Flush) -> Result<()> {
         cut_power(world, &mut group, &traffic, &which, round % 2 == 1).await?;
         round += 1;
     }
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
 }
 
 pub(super) async fn flush_sync(world: &mut World<'_>) -> Result<()> {
@@ -83,10 +82,17 @@ pub(super) async fn flush_async(world: &mut World<'_>) -> Result<()> {
 /// down. The first one must not elect a leader together with the third, which never had the messages.
 pub(super) async fn forgetful_voter(world: &mut World<'_>) -> Result<()> {
     let (mut group, traffic) = begin(world, Flush::Async).await?;
-    let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+    // A flush just before the power cut leaves nothing to lose, and then nothing was tested.
+    while !forget(world, &mut group, &traffic).await? {}
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
+}
+
+/// Returns whether the power cut lost data.
+async fn forget(world: &World<'_>, group: &mut Group, traffic: &Traffic) -> Result<bool> {
+    let leader = group.wait_leader().await?;
     let (behind, forgetful) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
     group.brokers[behind].pause()?;
-    traffic.acknowledge_more(200, RECOVERY_TIMEOUT).await?;
+    traffic.acknowledge_more(200).await?;
     let unsynced = group.cut_power(&[forgetful], None).await?;
     group.kill(&[leader]).await?;
     world.log.print(format!(
@@ -96,14 +102,13 @@ pub(super) async fn forgetful_voter(world: &mut World<'_>) -> Result<()> {
         unsynced.lost,
         group.name(leader)
     ));
-    ensure!(unsynced.lost > 0, "there were no unsynced pages, so nothing was tested");
     group.brokers[behind].resume()?;
     group.brokers[forgetful].start()?;
     // Enough time for a wrong election.
     tokio::time::sleep(Duration::from_secs(5)).await;
     group.start_stopped()?;
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    group.wait_healthy().await?;
+    Ok(unsynced.lost > 0)
 }
 
 /// With flush `Async`, all machines lose power. Only messages of the last moments may be lost, and the brokers must
@@ -111,28 +116,38 @@ pub(super) async fn forgetful_voter(world: &mut World<'_>) -> Result<()> {
 pub(super) async fn flush_window(world: &mut World<'_>) -> Result<()> {
     let (mut group, mut traffic) = begin(world, Flush::Async).await?;
     traffic.expect_loss();
-    traffic.acknowledge_more(300, RECOVERY_TIMEOUT).await?;
-    let all: Vec<usize> = (0..MEMBERS).collect();
+    traffic.acknowledge_more(250).await?;
+    if timing::is_measured() {
+        // Only messages that are older than the window can break its bound.
+        tokio::time::sleep(WINDOW).await;
+    }
+    // The disks keep nothing from here on. Otherwise, a flush just before the brokers die could leave nothing to lose.
+    let set_fsync = |group: &Group, mode| (0..MEMBERS).for_each(|broker| group.disk(broker).set_fsync(mode));
+    set_fsync(&group, FsyncMode::Lies);
     let before = Moment::now();
+    traffic.acknowledge_more(50).await?;
+    let all: Vec<usize> = (0..MEMBERS).collect();
     let unsynced = group.cut_power(&all, None).await?;
     world.log.print(format!("power cut of all: {} unsynced pages lost", unsynced.lost));
+    set_fsync(&group, FsyncMode::Works);
     group.start_stopped()?;
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    let result = world.recover_and_check(&mut group, traffic, Durability::Full).await?;
+    group.wait_healthy().await?;
+    let result = world.recover_and_check(&mut group, traffic).await?;
     let lost: BTreeSet<String> = result.report.lost().into_iter().map(str::to_owned).collect();
     let sends = || result.histories.iter().flat_map(|history| &history.sends);
     let oldest = sends()
         .filter(|send| lost.contains(&send.id))
         .filter_map(|send| send.call.completed)
         .map(|completed| before.since(completed))
-        .max();
+        .max()
+        .unwrap_or_default();
     world.log.print(format!(
         "{} acknowledged messages lost, the oldest was acknowledged {} before the power cut",
         lost.len(),
-        seconds(oldest.unwrap_or_default())
+        seconds(oldest)
     ));
     ensure!(!lost.is_empty(), "no message was lost, so nothing was tested");
-    ensure!(oldest.unwrap_or_default() <= WINDOW, "messages older than the flush window were lost");
+    timing::record("power cut of all brokers", "age of the oldest lost message", oldest, WINDOW);
     // Apart from the lost messages there must be no violation: every offset has one message, and all consumer groups
     // see the same.
     let options =

@@ -1,18 +1,18 @@
-//! Brokers that are killed or paused.
+//! Brokers that are killed or paused, or left alone for comparison.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use mainstay_checker::{Durability, Moment};
+use mainstay_checker::{Moment, timing};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
 use crate::broker::{Flush, Mode};
 use crate::client::produce::Load;
-use crate::group::{Disks, Group, MEMBERS, RECOVERY_TIMEOUT};
+use crate::group::{Disks, Group, MEMBERS};
 use crate::log::seconds;
 use crate::traffic::Traffic;
-use crate::world::World;
+use crate::world::{PRODUCER, World};
 
 /// Longer than lease and election timeout together.
 const LONG_PAUSE: Duration = Duration::from_millis(3500);
@@ -27,6 +27,15 @@ enum Victims {
 }
 
 impl Victims {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Majority => "majority",
+            Self::All => "all brokers",
+        }
+    }
+
     fn choose(self, leader: usize, rng: &mut impl Rng) -> Vec<usize> {
         let mut others: Vec<usize> = (0..MEMBERS).filter(|number| *number != leader).collect();
         others.shuffle(rng);
@@ -46,6 +55,15 @@ fn next(round: usize, rng: &mut impl Rng) -> Victims {
     all[at]
 }
 
+pub(super) async fn undisturbed(world: &mut World<'_>) -> Result<()> {
+    let mut group = world.group((Mode::Raft, Flush::Sync), Disks::Real).await?;
+    let traffic = world.traffic(&group, &Load::default()).await?;
+    traffic.acknowledge_more(2000).await?;
+    let result = world.recover_and_check(&mut group, traffic).await?;
+    timing::record("undisturbed", PRODUCER, result.longest_pause()?, None);
+    result.ensure_clean()
+}
+
 pub(super) async fn kills(world: &mut World<'_>) -> Result<()> {
     let mut group = world.group((Mode::Raft, Flush::Sync), Disks::Real).await?;
     let traffic = world.traffic(&group, &Load::default()).await?;
@@ -56,29 +74,27 @@ pub(super) async fn kills(world: &mut World<'_>) -> Result<()> {
         kill(world, &mut group, &traffic, victims).await?;
         round += 1;
     }
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
 }
 
 async fn kill(world: &mut World<'_>, group: &mut Group, traffic: &Traffic, victims: Victims) -> Result<()> {
-    let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+    let leader = group.wait_leader().await?;
     let which = victims.choose(leader, &mut world.rng);
     let names: Vec<_> = which.iter().map(|number| group.name(*number)).collect();
-    let killed = Moment::now();
     group.kill(&which).await?;
+    let killed = Moment::now();
     world.log.print(format!("killed {victims:?}: {}", names.join(", ")));
     // With one broker down, the others must continue without it. With more down, they need it back.
     if which.len() == 1 {
-        let took = traffic.acknowledged_after(killed, RECOVERY_TIMEOUT).await?;
-        world.log.print(format!("first acknowledgement after {}", seconds(took)));
+        world.record_pause(traffic, &format!("{} killed", victims.name()), killed).await?;
     } else {
         tokio::time::sleep(Duration::from_millis(world.rng.random_range(0..1500))).await;
     }
     group.start_stopped()?;
     let started = Moment::now();
-    group.wait_healthy(RECOVERY_TIMEOUT).await.context("after the restart")?;
-    let took = traffic.acknowledged_after(started, RECOVERY_TIMEOUT).await?;
-    world.log.print(format!("started again; first acknowledgement after {}", seconds(took)));
-    traffic.acknowledge_more(100, RECOVERY_TIMEOUT).await
+    group.wait_healthy().await.context("after the restart")?;
+    world.record_pause(traffic, &format!("{} restarted", victims.name()), started).await?;
+    traffic.acknowledge_more(100).await
 }
 
 pub(super) async fn pauses(world: &mut World<'_>) -> Result<()> {
@@ -92,22 +108,20 @@ pub(super) async fn pauses(world: &mut World<'_>) -> Result<()> {
             1 => Victims::Majority,
             round => next(round, &mut world.rng),
         };
-        let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+        let leader = group.wait_leader().await?;
         let which = victims.choose(leader, &mut world.rng);
-        let paused = Moment::now();
         which.iter().try_for_each(|number| group.brokers[*number].pause())?;
+        let paused = Moment::now();
         world.log.print(format!("paused {victims:?} for {}", seconds(LONG_PAUSE)));
         tokio::time::sleep(LONG_PAUSE).await;
         if which.len() == 1 {
-            let took = traffic.acknowledged_after(paused, RECOVERY_TIMEOUT).await?;
-            world.log.print(format!("first acknowledgement after {}", seconds(took)));
+            world.record_pause(&traffic, &format!("{} paused", victims.name()), paused).await?;
         }
         which.iter().try_for_each(|number| group.brokers[*number].resume())?;
         let resumed = Moment::now();
-        let took = traffic.acknowledged_after(resumed, RECOVERY_TIMEOUT).await?;
-        world.log.print(format!("resumed; first acknowledgement after {}", seconds(took)));
-        traffic.acknowledge_more(50, RECOVERY_TIMEOUT).await?;
+        world.record_pause(&traffic, &format!("{} resumed", victims.name()), resumed).await?;
+        traffic.acknowledge_more(50).await?;
         round += 1;
     }
-    world.recover_and_check(&mut group, traffic, Durability::Full).await?.ensure_clean(300)
+    world.recover_and_check(&mut group, traffic).await?.ensure_clean()
 }

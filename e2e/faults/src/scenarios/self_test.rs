@@ -1,21 +1,19 @@
 //! Tests of the tests: something is wrong on purpose, and the history checker must notice it.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
-use mainstay_checker::{Durability, Violation};
+use mainstay_checker::Violation;
 
 use crate::broker::{Flush, Mode};
 use crate::client::produce::Load;
 use crate::disk::FsyncMode;
-use crate::group::{Disks, Group, MEMBERS, RECOVERY_TIMEOUT};
+use crate::group::{Disks, Group, MEMBERS};
 use crate::traffic::Traffic;
 use crate::world::World;
 
 async fn check_loss_is_found(world: &mut World<'_>, group: &mut Group, mut traffic: Traffic) -> Result<()> {
     traffic.expect_loss();
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
-    let result = traffic.finish(Durability::Full, &world.log).await?;
+    group.wait_healthy().await?;
+    let result = traffic.finish(world.log).await?;
     let lost =
         result.report.violations.iter().filter(|wrong| matches!(wrong, Violation::Lost { .. })).count();
     ensure!(lost > 0, "messages were lost on purpose, but the history checker did not notice");
@@ -28,7 +26,7 @@ pub(super) async fn lying_disks(world: &mut World<'_>) -> Result<()> {
     let mut group = world.group((Mode::Raft, Flush::Sync), Disks::Simulated).await?;
     let traffic = world.traffic(&group, &Load::default()).await?;
     (0..MEMBERS).for_each(|broker| group.disk(broker).set_fsync(FsyncMode::Lies));
-    traffic.acknowledge_more(100, RECOVERY_TIMEOUT).await?;
+    traffic.acknowledge_more(100).await?;
     let all: Vec<usize> = (0..MEMBERS).collect();
     let unsynced = group.cut_power(&all, None).await?;
     world.log.print(format!("all disks lied about fsync; power cut: {} pages lost", unsynced.lost));
@@ -45,7 +43,7 @@ pub(super) async fn early_acknowledgements(world: &mut World<'_>) -> Result<()> 
     let all: Vec<usize> = (0..MEMBERS).collect();
     group.kill(&all).await?;
     world.log.print("killed all brokers while sends were recorded as acknowledged too early");
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    traffic.acknowledge_more(50).await?;
     group.start_stopped()?;
     check_loss_is_found(world, &mut group, traffic).await
 }

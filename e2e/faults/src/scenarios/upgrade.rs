@@ -8,21 +8,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::{Durability, History, check, longest_pause};
+use mainstay_checker::{History, check, timing};
 use mainstay_proto::control::{TopicType, WatchMetadataResponse};
 use mainstay_proto::rocketmq::Message;
 
 use crate::broker::{Flush, Mode, Setup};
+use crate::client::connect::Patience;
 use crate::client::consume::Consumer;
 use crate::client::produce::{Kind, Load, Producer};
 use crate::client::progress::Progress;
-use crate::group::{Group, MEMBERS, RECOVERY_TIMEOUT};
-use crate::log::seconds;
+use crate::group::{Group, MEMBERS};
 use crate::traffic::GROUP;
-use crate::world::World;
+use crate::wait::{HANG_LIMIT, eventually};
+use crate::world::{PRODUCER, World};
 
-/// The longest time without an acknowledgement. A leadership transfer takes less than a second, but other tests may use
-/// the processors at the same time.
+/// The benchmark's bound for the time without an acknowledgement.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// So many sends take two seconds. Once a second, the leader checks whether all replicas support a higher feature
 /// level.
@@ -42,39 +42,44 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn rolling(world: &mut World<'_>) -> Result<()> {
     let mut group = world.previous_group((Mode::Raft, Flush::Sync)).await?;
-    let leader = group.wait_leader(RECOVERY_TIMEOUT).await?;
+    let leader = group.wait_leader().await?;
     let (successor, follower) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
     let load = Load { kind: Kind::Fifo, ..Load::default() };
-    group.control.create_topic(leader, &load.topic, TopicType::Fifo).await?;
+    group.control.create_topic(&load.topic, TopicType::Fifo).await?;
     let traffic = world.traffic(&group, &load).await?;
     let previous_level = group.control.feature_level(leader).await?;
     for number in [successor, follower] {
         upgrade(world, &mut group, number).await?;
-        traffic.acknowledge_more(100, RECOVERY_TIMEOUT).await?;
+        traffic.acknowledge_more(100).await?;
     }
-    group.control.transfer_leadership(leader, successor).await?;
+    group.control.transfer_leadership(successor).await?;
     world.log.print(format!(
         "{} is the leader, and {} follows it",
         group.name(successor),
         group.name(leader)
     ));
-    traffic.acknowledge_more(100, RECOVERY_TIMEOUT).await?;
+    traffic.acknowledge_more(100).await?;
     upgrade(world, &mut group, leader).await?;
-    traffic.acknowledge_more(SENDS_TO_NEW_LEVEL, RECOVERY_TIMEOUT).await?;
+    loop {
+        let epoch = group.epoch().await?;
+        traffic.acknowledge_more(SENDS_TO_NEW_LEVEL).await?;
+        // After an unplanned election, the new leader may not have checked the level yet.
+        if group.epoch().await? == epoch {
+            break;
+        }
+    }
     if group.control.feature_level(leader).await? > previous_level {
         refuses_new_records(world, &mut group, follower).await?;
     }
-    let result = world.recover_and_check(&mut group, traffic, Durability::Full).await?;
-    result.ensure_clean(SENDS_TO_NEW_LEVEL as u64)?;
-    let pause = longest_pause(&result.histories).context("nothing was acknowledged")?.length();
-    ensure!(pause < MAX_PAUSE, "no message was acknowledged for {}", seconds(pause));
-    Ok(())
+    let result = world.recover_and_check(&mut group, traffic).await?;
+    timing::record("rolling upgrade", PRODUCER, result.longest_pause()?, MAX_PAUSE);
+    result.ensure_clean()
 }
 
 /// Replaces the program of a broker, and waits until the whole group is healthy.
 async fn upgrade(world: &World<'_>, group: &mut Group, number: usize) -> Result<()> {
-    group.brokers[number].restart_with(world.program).await?;
-    group.wait_healthy(RECOVERY_TIMEOUT).await?;
+    group.brokers[number].restart_with(&world.programs.tested).await?;
+    group.wait_healthy().await?;
     world.log.print(format!("{} runs the new version", group.name(number)));
     Ok(())
 }
@@ -83,8 +88,8 @@ async fn upgrade(world: &World<'_>, group: &mut Group, number: usize) -> Result<
 /// continue when it has the new version again.
 async fn refuses_new_records(world: &World<'_>, group: &mut Group, number: usize) -> Result<()> {
     let broker = &mut group.brokers[number];
-    broker.restart_with(world.previous()?).await?;
-    let status = broker.wait_exit(RECOVERY_TIMEOUT).await?;
+    broker.restart_with(&world.programs.previous).await?;
+    let status = broker.wait_exit().await?;
     let reason = broker.log_end(3);
     ensure!(!status.success() && reason.contains("cannot be applied"), "it ended with {status}: {reason}");
     world.log.print(format!("{} refuses the log in the previous version", broker.name()));
@@ -92,12 +97,16 @@ async fn refuses_new_records(world: &World<'_>, group: &mut Group, number: usize
 }
 
 pub(super) async fn data_folder(world: &mut World<'_>) -> Result<()> {
-    let setup = Setup { snapshot_every: Some(SNAPSHOT_EVERY), ..Setup::from((Mode::None, Flush::Sync)) };
+    let setup = Setup {
+        snapshot_every: Some(SNAPSHOT_EVERY),
+        patient: true,
+        ..Setup::from((Mode::None, Flush::Sync))
+    };
     let mut group = world.previous_group(setup).await?;
-    let later = Load { topic: "later".to_owned(), kind: Kind::Delay(DELAY), ..Load::default() };
-    group.control.create_topic(0, &later.topic, TopicType::Delay).await?;
+    let later = Load { topic: "later".to_owned(), kind: Kind::Delay(DELAY), ..patient() };
+    group.control.create_topic(&later.topic, TopicType::Delay).await?;
     let later = Clients::new(group.folder(), &later)?;
-    let orders = Clients::new(group.folder(), &Load { size: BODY_BYTES, ..Load::default() })?;
+    let orders = Clients::new(group.folder(), &Load { size: BODY_BYTES, ..patient() })?;
     later.send(0..DELAYED).await?;
     orders.send(0..HALF).await?;
     let mut received = orders.consumer.receive_once().await?;
@@ -108,13 +117,13 @@ pub(super) async fn data_folder(world: &mut World<'_>) -> Result<()> {
     orders.acknowledge(received).await?;
     orders.send(HALF..2 * HALF).await?;
     let snapshots = wait_snapshot(group.folder()).await?;
-    let before = group.control.metadata(0).await?;
+    let before = group.control.metadata().await?;
 
     upgrade(world, &mut group, 0).await?;
-    group.wait_leader(RECOVERY_TIMEOUT).await?;
+    group.wait_leader().await?;
     // Brokers delete snapshots that they cannot use.
     ensure!(find_snapshots(group.folder())?.is_superset(&snapshots), "the snapshot was not used");
-    let after = group.control.metadata(0).await?;
+    let after = group.control.metadata().await?;
     // A new leader may begin with a higher version.
     let same = WatchMetadataResponse { version: before.version, ..after } == before;
     ensure!(same, "topics or consumer groups have changed");
@@ -130,21 +139,23 @@ pub(super) async fn data_folder(world: &mut World<'_>) -> Result<()> {
     group.stop(world.network).await
 }
 
+/// For clients whose calls must all succeed.
+fn patient() -> Load {
+    Load { patience: Patience::Long, ..Load::default() }
+}
+
 async fn receive_dead_letters(folder: &Path) -> Result<Vec<Message>> {
-    let load = Load { topic: format!("%DLQ%{GROUP}"), ..Load::default() };
+    let load = Load { topic: format!("%DLQ%{GROUP}"), ..patient() };
     Consumer::new(&[0], folder, &load, "reader", &Arc::default())?.receive_once().await
 }
 
 async fn wait_snapshot(folder: &Path) -> Result<BTreeSet<OsString>> {
-    let began = Instant::now();
-    loop {
+    eventually("a snapshot", async || {
         let found = find_snapshots(folder)?;
-        if !found.is_empty() {
-            return Ok(found);
-        }
-        ensure!(began.elapsed() < RECOVERY_TIMEOUT, "no snapshot was written");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ensure!(!found.is_empty(), "none was written");
+        Ok(found)
+    })
+    .await
 }
 
 /// The names of all complete snapshots.
@@ -193,9 +204,8 @@ impl Clients {
     /// Receives and acknowledges until the consumer group has received every message.
     async fn receive_rest(&self) -> Result<()> {
         let began = Instant::now();
-        while self.progress.missing(GROUP) > 0 {
-            let missing = self.progress.missing(GROUP);
-            ensure!(began.elapsed() < RECOVERY_TIMEOUT, "{missing} messages do not arrive");
+        while let missing @ 1.. = self.progress.missing(GROUP).len() {
+            ensure!(began.elapsed() < HANG_LIMIT, "{missing} messages do not arrive");
             let messages = self.consumer.receive_once().await?;
             if !messages.is_empty() {
                 self.acknowledge(messages).await?;
