@@ -42,7 +42,7 @@ func access(s *stage) (facts, error) {
 		if err != nil {
 			return err
 		}
-		if err := producer.Start(); err != nil {
+		if err := s.arguments.start(producer); err != nil {
 			return err
 		}
 		defer func() { _ = producer.GracefulStop() }()

@@ -17,6 +17,7 @@ type arguments struct {
 	name            string
 	tls             bool
 	startTimeout    time.Duration
+	requestTimeout  time.Duration
 	accessEndpoints string
 	accessKey       string
 	secretKey       string
@@ -113,6 +114,7 @@ func (a *arguments) options() *flag.FlagSet {
 	options.StringVar(&a.name, "name", "", "of this client in histories; must be unique")
 	options.BoolVar(&a.tls, "tls", false, "")
 	seconds(&a.startTimeout, "start-timeout", 30)
+	seconds(&a.requestTimeout, "request-timeout", 0)
 	options.StringVar(&a.accessEndpoints, "access-endpoints", "", "of a broker with access control")
 	options.StringVar(&a.accessKey, "access-key", "", "")
 	options.StringVar(&a.secretKey, "secret-key", "", "")

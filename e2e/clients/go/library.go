@@ -17,19 +17,36 @@ const startPause = 500 * time.Millisecond
 var certainRefusals = [][2]int32{{40000, 40199}, {40300, 40499}, {41300, 41399}, {43100, 43199}}
 
 type client interface {
+	SetRequestTimeout(time.Duration)
 	Start() error
 	GracefulStop() error
 }
 
-// startedIn returns a running client. It retries, because the broker may still be starting.
-func startedIn[C client](limit time.Duration, create func() (C, error)) (C, error) {
-	deadline := time.Now().Add(limit)
+// start starts a client with the request timeout from the command line, if there is one.
+func (a *arguments) start(created client) error {
+	if a.requestTimeout > 0 {
+		created.SetRequestTimeout(a.requestTimeout)
+	}
+	return created.Start()
+}
+
+// setDialTimeout replaces the library's 5 s for a new connection in all clients that are created later.
+func setDialTimeout(timeout time.Duration) {
+	create := rmq.NewRpcClient
+	rmq.NewRpcClient = func(target string, options ...rmq.RpcClientOption) (rmq.RpcClient, error) {
+		return create(target, append(options, rmq.WithRpcClientConnOption(rmq.WithDialTimeout(timeout)))...)
+	}
+}
+
+// running returns a running client. It retries, because the broker may still be starting.
+func running[C client](a *arguments, create func() (C, error)) (C, error) {
+	deadline := time.Now().Add(a.startTimeout)
 	for {
 		created, err := create()
 		if err != nil {
 			return created, err
 		}
-		if err = created.Start(); err == nil {
+		if err = a.start(created); err == nil {
 			return created, nil
 		}
 		if time.Now().After(deadline) {
@@ -54,7 +71,7 @@ func (a *arguments) subscription() map[string]*rmq.FilterExpression {
 }
 
 func newProducer(a *arguments, check func(*rmq.MessageView) rmq.TransactionResolution) (rmq.Producer, error) {
-	return startedIn(a.startTimeout, func() (rmq.Producer, error) {
+	return running(a, func() (rmq.Producer, error) {
 		options := []rmq.ProducerOption{rmq.WithTopics(a.topic)}
 		if check != nil {
 			options = append(options, rmq.WithTransactionChecker(&rmq.TransactionChecker{Check: check}))
@@ -64,14 +81,14 @@ func newProducer(a *arguments, check func(*rmq.MessageView) rmq.TransactionResol
 }
 
 func newSimpleConsumer(a *arguments) (rmq.SimpleConsumer, error) {
-	return startedIn(a.startTimeout, func() (rmq.SimpleConsumer, error) {
+	return running(a, func() (rmq.SimpleConsumer, error) {
 		return rmq.NewSimpleConsumer(a.config(), rmq.WithSimpleAwaitDuration(a.wait),
 			rmq.WithSimpleSubscriptionExpressions(a.subscription()))
 	})
 }
 
 func newPushConsumer(a *arguments, consume func(*rmq.MessageView) rmq.ConsumerResult) (rmq.PushConsumer, error) {
-	return startedIn(a.startTimeout, func() (rmq.PushConsumer, error) {
+	return running(a, func() (rmq.PushConsumer, error) {
 		return rmq.NewPushConsumer(a.config(), rmq.WithPushAwaitDuration(a.wait),
 			rmq.WithPushConsumptionThreadCount(int32(a.inFlight)),
 			rmq.WithPushSubscriptionExpressions(a.subscription()),

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// Each scenario has its own topic and consumer group, both named PREFIX-SCENARIO. It must end within limit. If it hangs
+// Each scenario has its own topic and consumer group, both named PREFIX-SCENARIO. It gives up after limit. If it hangs
 // in the library, it is abandoned a little later.
 const (
-	limit = 25 * time.Second
+	limit = 120 * time.Second
 	hung  = 10 * time.Second
 )
 
@@ -50,6 +50,9 @@ func (reason unsupported) Error() string {
 
 // runScenarios runs scenarios one after the other and prints a JSON line for each. It returns whether none failed.
 func runScenarios(parsed *arguments) bool {
+	if parsed.requestTimeout > 0 {
+		setDialTimeout(parsed.requestTimeout)
+	}
 	passed := true
 	for _, name := range parsed.names {
 		began := time.Now()

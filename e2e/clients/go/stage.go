@@ -17,7 +17,7 @@ import (
 const (
 	// Visibility timeout of messages, and time limit of a long poll.
 	invisible = 30 * time.Second
-	await     = 5 * time.Second
+	await     = 20 * time.Second
 
 	lookAgain = 20 * time.Millisecond
 )
@@ -116,7 +116,7 @@ func (s *stage) push(consume func(*rmq.MessageView) rmq.ConsumerResult) error {
 
 // started returns a running client, which is closed at the end of the scenario.
 func started[C client](s *stage, create func() (C, error)) (C, error) {
-	created, err := startedIn(s.arguments.startTimeout, create)
+	created, err := running(s.arguments, create)
 	if err == nil {
 		s.clients = append(s.clients, created)
 	}

@@ -41,8 +41,7 @@ final class AccessScenes {
     }
 
     private static ClientConfiguration configuration(Stage stage, String endpoints, String key, String secret) {
-        ClientConfigurationBuilder builder = ClientConfiguration.newBuilder().setEndpoints(endpoints)
-            .enableSsl(stage.arguments.text("tls", null) != null);
+        ClientConfigurationBuilder builder = Configuration.builder(stage.arguments, endpoints);
         if (key != null) {
             builder.setCredentialProvider(new StaticSessionCredentialsProvider(key, secret));
         }

@@ -3,13 +3,14 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 
 /** The command line, also of the programs in ../classic. */
 final class Arguments {
     private static final Set<String> COMMANDS = Set.of("produce", "consume", "smoke", "scenario");
     private static final Set<String> COMMON = Set.of("endpoints", "topic", "group", "name", "tls", "start-timeout",
-        "access-key", "secret-key");
+        "request-timeout", "access-key", "secret-key");
     private static final Set<String> SWITCHES = Set.of("tls", "sql", "broadcast");
     private static final Set<String> RECEIVING = Set.of("invisible", "batch", "wait", "filter");
     private static final Set<String> HISTORY = Set.of("history", "progress", "count", "in-flight");
@@ -127,6 +128,11 @@ final class Arguments {
 
     Duration startTimeout() {
         return Duration.ofMillis((long) (number("start-timeout", 30) * 1000));
+    }
+
+    /** Empty if the library keeps its default. */
+    Optional<Duration> requestTimeout() {
+        return has("request-timeout") ? Optional.of(Duration.ofSeconds(whole("request-timeout", 0))) : Optional.empty();
     }
 
     boolean has(String name) {

@@ -12,8 +12,8 @@ import java.util.concurrent.TimeoutException;
  * both named PREFIX-SCENARIO, and must end within LIMIT.
  */
 final class Scenario {
-    /** Time limit for one scenario in seconds. If it hangs in the library, it is abandoned a little later. */
-    private static final int LIMIT = 25;
+    /** A scenario gives up after LIMIT seconds. If it hangs in the library, it is abandoned a little later. */
+    private static final int LIMIT = 120;
     private static final int HUNG = 10;
 
     /** The steps of a scenario. They add figures to the result. */

@@ -5,7 +5,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.message.MessageView;
@@ -58,7 +57,7 @@ final class SendingScenes {
             bodies.stream().map(body -> producer.sendAsync(stage.message(body).build())).toList();
         Set<String> ids = new HashSet<>();
         for (CompletableFuture<SendReceipt> send : sends) {
-            ids.add(send.get(10, TimeUnit.SECONDS).getMessageId().toString());
+            ids.add(send.get().getMessageId().toString());
         }
         Stage.expect("number of message ids", ids.size(), bodies.size());
         stage.collect(consumer, bodies);

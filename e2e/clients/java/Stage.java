@@ -27,7 +27,7 @@ import org.apache.rocketmq.client.apis.producer.TransactionChecker;
 final class Stage {
     /** Visibility timeout of messages, and time limit of a long poll. */
     static final Duration INVISIBLE = Duration.ofSeconds(30);
-    private static final Duration WAIT = Duration.ofSeconds(5);
+    private static final Duration WAIT = Duration.ofSeconds(20);
     private static final ClientServiceProvider PROVIDER = ClientServiceProvider.loadService();
 
     final Arguments arguments;

@@ -9,8 +9,8 @@ import org.apache.rocketmq.client.apis.producer.SendReceipt;
 
 /** Delayed messages. */
 final class TimingScenes {
-    /** A delayed message may be this late on a busy machine, in milliseconds, but never early. */
-    private static final long LATE = 3000;
+    /** In seconds. The recall must come before the delivery time, even if the machine freezes in between. */
+    private static final int RECALL_DELAY = 12;
 
     private TimingScenes() {
     }
@@ -25,7 +25,7 @@ final class TimingScenes {
         return (System.currentTimeMillis() / 1000 + 1 + seconds) * 1000;
     }
 
-    /** Delayed messages are never early, and not much too late. */
+    /** Delayed messages are never early. The harness judges how late they are. */
     private static void delay(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
@@ -40,8 +40,8 @@ final class TimingScenes {
             for (MessageView message : stage.receive(consumer, 32, () -> "more than " + late)) {
                 String body = Stage.text(message);
                 late.put(body, System.currentTimeMillis() - due.get(body));
-                if (late.get(body) < 0 || late.get(body) > LATE) {
-                    throw new Stage.Failed("%s came %d ms after its time".formatted(body, late.get(body)));
+                if (late.get(body) < 0) {
+                    throw new Stage.Failed("%s came %d ms before its time".formatted(body, -late.get(body)));
                 }
                 Stage.expect("delivery time of " + body, message.getDeliveryTimestamp().orElse(null), due.get(body));
                 consumer.ack(message);
@@ -54,8 +54,9 @@ final class TimingScenes {
     private static void recall(Stage stage, Json details) throws Exception {
         SimpleConsumer consumer = stage.consumer();
         Producer producer = stage.producer();
-        SendReceipt takenBack = producer.send(stage.message("recalled").setDeliveryTimestamp(inSeconds(2)).build());
-        SendReceipt kept = producer.send(stage.message("kept").setDeliveryTimestamp(inSeconds(3)).build());
+        long due = inSeconds(RECALL_DELAY);
+        SendReceipt takenBack = producer.send(stage.message("recalled").setDeliveryTimestamp(due).build());
+        SendReceipt kept = producer.send(stage.message("kept").setDeliveryTimestamp(due + 1000).build());
         String recalled = producer.recallMessage(stage.topic, takenBack.getRecallHandle()).getMessageId().toString();
         Stage.expect("message id of the recalled message", recalled, takenBack.getMessageId().toString());
         stage.collect(consumer, List.of("kept"));

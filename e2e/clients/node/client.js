@@ -12,6 +12,7 @@ const COMMON = {
   name: text,
   tls: { type: 'boolean', default: false },
   'start-timeout': { type: 'string', default: '30' },
+  'request-timeout': text,
   'access-key': text,
   'secret-key': text,
 };
@@ -53,7 +54,7 @@ const COMMANDS = {
 };
 const NUMBERS = [
   'count', 'rate', 'in-flight', 'size', 'until-idle', 'duration', 'invisible', 'batch', 'wait', 'progress',
-  'start-timeout', 'delay', 'rest', 'rest-times', 'max-attempts', 'give-back', 'give-back-times',
+  'start-timeout', 'request-timeout', 'delay', 'rest', 'rest-times', 'max-attempts', 'give-back', 'give-back-times',
 ];
 
 function parse(words) {

@@ -20,7 +20,8 @@ const quiet = { info() {}, warn() {}, error() {}, debug() {}, close() {} };
 const logger = process.env.MAINSTAY_CLIENT_DEBUG ? console : quiet;
 
 function options(parsed) {
-  return { endpoints: parsed.endpoints, sslEnabled: parsed.tls, logger };
+  const requestTimeout = parsed.requestTimeout && parsed.requestTimeout * 1000;
+  return { endpoints: parsed.endpoints, sslEnabled: parsed.tls, requestTimeout, logger };
 }
 
 /** The credentials from the command line, if there are any. */

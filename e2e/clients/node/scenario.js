@@ -5,8 +5,8 @@
 const { Failed, Stage, Unsupported } = require('./stage');
 const scenes = require('./scenes');
 
-// Time limit for one scenario. If it hangs in the library, it is abandoned a little later.
-const LIMIT_MS = 25000;
+// A scenario gives up after LIMIT_MS. If it hangs in the library, it is abandoned a little later.
+const LIMIT_MS = 120000;
 const HUNG_MS = 10000;
 
 async function play(parsed, name) {

@@ -8,7 +8,7 @@ const { options, started } = require('./library');
 
 // Visibility timeout of messages, and time limit of a long poll.
 const INVISIBLE_MS = 30000;
-const WAIT_MS = 5000;
+const WAIT_MS = 20000;
 const LOOK_AGAIN_MS = 20;
 
 /** A check that failed, with a message for people. */

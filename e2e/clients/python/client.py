@@ -25,6 +25,7 @@ def parse(arguments):
     parser.add_argument("--tls", action="store_true")
     parser.add_argument("--name", help="name of this client in histories; must be unique")
     parser.add_argument("--start-timeout", type=float, default=30, metavar="SECONDS", help="for the broker to be there")
+    parser.add_argument("--request-timeout", type=int, metavar="SECONDS", help="by default that of the library")
     parser.add_argument("--access-key", help="of the user that produces or consumes; of the scenario access")
     parser.add_argument("--secret-key")
     commands = parser.add_subparsers(dest="command", required=True)

@@ -97,7 +97,12 @@ class ObservedProducer(Producer):
 
 def configuration(arguments):
     user = Credentials(arguments.access_key, arguments.secret_key) if arguments.access_key else Credentials()
-    return ClientConfiguration(arguments.endpoints, user)
+    return configuration_for(arguments, arguments.endpoints, user)
+
+
+def configuration_for(arguments, endpoints, user):
+    timeout = {"request_timeout": arguments.request_timeout} if arguments.request_timeout else {}
+    return ClientConfiguration(endpoints, user, **timeout)
 
 
 class Listener(MessageListener):

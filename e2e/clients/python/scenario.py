@@ -10,8 +10,8 @@ import time
 from scenes import SCENES
 from stage import Failed, Stage, Unsupported
 
-# Time limit for one scenario in seconds. If it hangs in the library, it is abandoned a little later.
-LIMIT = 25
+# A scenario gives up after LIMIT seconds. If it hangs in the library, it is abandoned a little later.
+LIMIT = 120
 HUNG = 10
 
 

@@ -5,7 +5,6 @@ import time
 
 from library import (
     Checker,
-    ClientConfiguration,
     Credentials,
     FilterExpression,
     Listener,
@@ -13,12 +12,13 @@ from library import (
     Producer,
     PushConsumer,
     SimpleConsumer,
+    configuration_for,
     started,
 )
 
 # Visibility timeout of messages, and time limit of a long poll, in seconds.
 INVISIBLE = 30
-WAIT = 5
+WAIT = 20
 
 
 class Failed(Exception):
@@ -68,7 +68,7 @@ class Stage:
         self._clients = []
 
     def configuration(self, endpoints=None, credentials=None):
-        return ClientConfiguration(endpoints or self.arguments.endpoints, credentials or Credentials())
+        return configuration_for(self.arguments, endpoints or self.arguments.endpoints, credentials or Credentials())
 
     def producer(self, check=None, topic=None):
         def create():

@@ -1,5 +1,7 @@
 //! Creates topics, consumer groups and users for the scenarios, through a broker's internal port.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result};
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::control::retry_policy::Policy;
@@ -8,9 +10,13 @@ use mainstay_proto::control::{
     CustomizedRetry, DeliveryOrder, RetryPolicy, Rights, StartPosition, Topic, User, UserSecret,
 };
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 
+use crate::HANG_LIMIT;
 use crate::classic::is_classic;
 use crate::scenarios::{DEFAULT_ATTEMPTS, RETRY_DELAY, Scenario};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A connection to the internal port of a broker that needs no secret there.
 #[derive(Debug, Clone)]
@@ -56,16 +62,16 @@ impl Admin {
         let grants = vec![format!("subscribe:topic:{topic}")];
         let rights = Some(Rights { admin: false, grants });
         let request = ChangeUserRequest { name: name.to_owned(), secret: None, rights };
-        self.client.clone().change_user(request).await.with_context(|| format!("change user {name}"))?;
-        Ok(())
+        let changed = self.call(async |mut client| client.change_user(request.clone()).await).await;
+        changed.with_context(|| format!("change user {name}"))
     }
 
     async fn user_with(&self, name: &str, secret: &str, grants: Vec<String>) -> Result<()> {
         let user = User { name: name.to_owned(), rights: Some(Rights { admin: false, grants }), revision: 0 };
         let secret = UserSecret { text: secret.to_owned() };
         let request = CreateUserRequest { user: Some(user), secret: Some(secret) };
-        self.client.clone().create_user(request).await.with_context(|| format!("create user {name}"))?;
-        Ok(())
+        let created = self.call(async |mut client| client.create_user(request.clone()).await).await;
+        created.with_context(|| format!("create user {name}"))
     }
 
     async fn topic(&self, name: &str, scenario: &Scenario) -> Result<()> {
@@ -75,8 +81,8 @@ impl Admin {
             queues: scenario.queues,
             revision: 0,
         };
-        self.client.clone().create_topic(CreateTopicRequest { topic: Some(topic) }).await?;
-        Ok(())
+        let request = CreateTopicRequest { topic: Some(topic) };
+        self.call(async |mut client| client.create_topic(request.clone()).await).await
     }
 
     async fn group(&self, name: &str, order: DeliveryOrder, max_attempts: u32) -> Result<()> {
@@ -91,11 +97,22 @@ impl Admin {
             ..ConsumerGroup::default()
         };
         let request = CreateConsumerGroupRequest { group: Some(group), by_use: false };
-        self.client
-            .clone()
-            .create_consumer_group(request)
-            .await
-            .with_context(|| format!("create consumer group {name}"))?;
-        Ok(())
+        let created = self.call(async |mut client| client.create_consumer_group(request.clone()).await).await;
+        created.with_context(|| format!("create consumer group {name}"))
+    }
+
+    /// Repeats an idempotent call while there is no leader, or while its outcome is unknown. The broker gives up after
+    /// 5 s, whatever the caller's timeout is.
+    async fn call<T>(&self, call: impl AsyncFn(AdminClient<Channel>) -> Result<T, Status>) -> Result<()> {
+        let began = Instant::now();
+        loop {
+            let Err(status) = call(self.client.clone()).await else { return Ok(()) };
+            let may_pass =
+                matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled);
+            if !may_pass || began.elapsed() > HANG_LIMIT {
+                return Err(status.into());
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
     }
 }

@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::{Child, Command};
 
-const START_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::HANG_LIMIT;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The ports of a broker, all on the loopback address.
@@ -53,19 +54,17 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// Starts `mainstay-broker dev` with a new data folder in `folder`, and waits until it listens.
+    /// Starts a broker without replicas, with a new data folder in `folder`, and waits until it listens. It is like
+    /// `mainstay-broker dev`, but its timeouts outlast a freeze of the machine.
     ///
     /// # Errors
     /// If it ends or does not listen in time. The error names the log file.
-    pub(crate) async fn dev(program: &Path, folder: &Path, name: &str, options: &[&str]) -> Result<Self> {
+    pub(crate) async fn single(program: &Path, folder: &Path, name: &str, auth: bool) -> Result<Self> {
         let (ports, _reserved) = Ports::reserve()?;
-        let mut command = Command::new(program);
-        command
-            .args(["dev", "--listen", &address(ports.client), "--internal", &address(ports.internal)])
-            .args(["--classic", &address(ports.classic), "--http", &address(ports.http), "--data"])
-            .arg(folder.join(name))
-            .args(options);
-        Self::start(command, ports, &folder.join(format!("{name}.log"))).await
+        let data = folder.join(name);
+        let config = data.with_extension("toml");
+        std::fs::write(&config, single_config(&data, ports, auth))?;
+        Self::member(program, &config, ports, &data.with_extension("log")).await
     }
 
     /// Starts `mainstay-broker run` with a configuration that contains these ports, and waits until it listens.
@@ -75,10 +74,6 @@ impl Broker {
     pub(crate) async fn member(program: &Path, config: &Path, ports: Ports, log: &Path) -> Result<Self> {
         let mut command = Command::new(program);
         command.args(["run", "--config"]).arg(config);
-        Self::start(command, ports, log).await
-    }
-
-    async fn start(mut command: Command, ports: Ports, log: &Path) -> Result<Self> {
         let output = OpenOptions::new()
             .create(true)
             .append(true)
@@ -103,7 +98,7 @@ impl Broker {
                 let ended = self.child.try_wait()?;
                 ensure!(ended.is_none(), "the broker ended ({ended:?}); see {}", self.log.display());
                 ensure!(
-                    began.elapsed() < START_TIMEOUT,
+                    began.elapsed() < HANG_LIMIT,
                     "the broker does not listen; see {}",
                     self.log.display()
                 );
@@ -112,4 +107,41 @@ impl Broker {
         }
         Ok(())
     }
+}
+
+fn single_config(data: &Path, ports: Ports, auth: bool) -> String {
+    let [client, classic, internal, http] =
+        [ports.client, ports.classic, ports.internal, ports.http].map(address);
+    format!(
+        r#"cluster = "dev"
+group = 0
+member = "dev"
+data = "{data}"
+
+[replication]
+mode = "none"
+ack_timeout = "30s"
+
+[flush]
+timeout = "30s"
+
+[auth]
+enabled = {auth}
+
+[topics]
+auto_create = true
+
+[listen]
+client = "{client}"
+classic = "{classic}"
+internal = "{internal}"
+http = "{http}"
+
+[[groups]]
+id = 0
+address = "{client}"
+members = [{{ name = "dev", address = "{internal}" }}]
+"#,
+        data = data.display(),
+    )
 }

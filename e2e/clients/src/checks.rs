@@ -2,11 +2,11 @@
 //! events that the workload is about must have happened.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mainstay_checker::{History, Moment, Options, Outcome, Report, Violation, check_with, longest_pause};
 
-use crate::lateness;
 use crate::launcher::Figures;
 use crate::workloads::{Evidence, Workload};
 
@@ -36,6 +36,12 @@ impl Files {
             .collect()
     }
 
+    /// Whether the members of the consumer group have ended.
+    pub(crate) fn has_group_ended(&self) -> bool {
+        let mut members = std::iter::once(&self.consumer).chain(&self.second_member);
+        members.all(|member| History::read(member).is_ok_and(|history| history.drained.is_some()))
+    }
+
     /// Whether the checker would miss nothing if the consumers ended now.
     pub(crate) fn has_all_arrived(&self) -> bool {
         let Ok(mut histories) = self.read() else { return false };
@@ -57,18 +63,32 @@ impl Files {
     }
 }
 
+/// When the leader was killed, and what else happened to the brokers.
+#[derive(Debug)]
+pub(crate) struct Timeline {
+    /// From this moment until the kill, all clients work and nothing disturbs them.
+    pub(crate) settled_at: Moment,
+    pub(crate) killed_at: Moment,
+    /// All moments at which a leader may have been lost, the kill among them.
+    pub(crate) leader_lost: Vec<Moment>,
+}
+
 /// The observations, as figures and as text.
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) figures: Figures,
     pub(crate) text: String,
+    /// The longest times without an acknowledged send: before the kill, and with it.
+    pub(crate) undisturbed: Option<Duration>,
+    pub(crate) pause: Option<Duration>,
 }
 
 /// Checks the histories. `enough` is the number of acknowledged sends before and after the kill.
 ///
 /// # Errors
 /// With the first violations, or with the event that is missing.
-pub(crate) fn check(workload: &Workload, files: &Files, killed_at: Moment, enough: u64) -> Result<Summary> {
+pub(crate) fn check(workload: &Workload, files: &Files, timeline: &Timeline, enough: u64) -> Result<Summary> {
+    let killed_at = timeline.killed_at;
     let histories = files.read()?;
     if let Some(second_member) = &files.second_member {
         for member in [&histories[1], &History::read(second_member)?] {
@@ -81,7 +101,7 @@ pub(crate) fn check(workload: &Workload, files: &Files, killed_at: Moment, enoug
         ensure!(group < reader, "the reader of the dead-letter queue must end after the consumer group");
     }
     ensure!(histories[1].drained.is_some(), "the consumer ended before all messages had arrived");
-    let options = Options { leader_lost: vec![killed_at], ..Options::default() };
+    let options = Options { leader_lost: timeline.leader_lost.clone(), ..Options::default() };
     let report = check_with(&histories, &options);
     let wrong: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
     ensure!(
@@ -95,16 +115,22 @@ pub(crate) fn check(workload: &Workload, files: &Files, killed_at: Moment, enoug
     if let Some(revoked_producer) = &files.revoked_producer {
         text.push_str(&check_refusals(revoked_producer, killed_at)?);
     }
-    let pause = longest_pause(&histories[..1]).map(|pause| pause.length());
+    let undisturbed = pause_between(&histories[0], timeline.settled_at, killed_at);
+    let pause = pause_between(&histories[0], timeline.settled_at, Moment(u64::MAX));
     if let Some(pause) = pause {
         text.push_str(&format!(", longest pause {:.1} s", pause.as_secs_f64()));
     }
-    if let Some(late) = lateness::max_lateness(&files.consumer)? {
-        text.push_str(&format!(", first attempts at most {late} ms late"));
+    if let Some(late) = report.groups.values().filter_map(|group| group.lateness.last()).max() {
+        text.push_str(&format!(", delayed messages at most {} ms late", late.as_millis()));
     }
-    let pause_ms = pause.and_then(|pause| u64::try_from(pause.as_millis()).ok());
-    let figures = Figures { pause_ms, ..Figures::default() };
-    Ok(Summary { figures, text })
+    let figures = pause.map(|pause| Figures::of("pause_ms", pause)).unwrap_or_default();
+    Ok(Summary { figures, text, undisturbed, pause })
+}
+
+fn pause_between(producer: &History, from: Moment, until: Moment) -> Option<Duration> {
+    let mut producer = producer.clone();
+    producer.sends.retain(|send| send.call.completed.is_some_and(|end| (from..until).contains(&end)));
+    longest_pause(&[producer]).map(|pause| pause.length())
 }
 
 /// Checks that the events of the workload have happened. Otherwise the run would prove nothing.

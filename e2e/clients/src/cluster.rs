@@ -2,19 +2,21 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use mainstay_checker::Moment;
 use mainstay_proto::control::control_client::ControlClient;
-use mainstay_proto::control::{Role, StatusRequest, StatusResponse};
+use mainstay_proto::control::{Role, StatusRequest};
 use tokio::net::TcpSocket;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::broker::{Broker, Ports, address};
 use crate::proxy::Proxy;
 
 const MEMBERS: usize = 3;
-const CALL_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The access that brokers give to clients.
@@ -35,6 +37,8 @@ pub(crate) struct Cluster {
     folder: PathBuf,
     proxy: Proxy,
     classic_proxy: Proxy,
+    leader_lost: watch::Receiver<Vec<Moment>>,
+    _watching: JoinSet<()>,
     _reserved: Vec<Vec<TcpSocket>>,
 }
 
@@ -53,9 +57,12 @@ impl Cluster {
         }
         let channel = |ports: &Ports| {
             let endpoint = Endpoint::from_shared(format!("http://{}", address(ports.internal)))?;
-            Ok(endpoint.connect_timeout(CALL_TIMEOUT).connect_lazy())
+            Ok(endpoint.connect_lazy())
         };
         let channels = ports.iter().map(channel).collect::<Result<Vec<_>>>()?;
+        let (lost, leader_lost) = watch::channel(Vec::new());
+        let mut watching = JoinSet::new();
+        watching.spawn(watch_leaders(channels.clone(), lost));
         let mut cluster = Self {
             brokers: (0..MEMBERS).map(|_| None).collect(),
             ports,
@@ -64,6 +71,8 @@ impl Cluster {
             folder: folder.to_owned(),
             proxy,
             classic_proxy,
+            leader_lost,
+            _watching: watching,
             _reserved: reserved,
         };
         cluster.start_missing().await?;
@@ -107,28 +116,47 @@ impl Cluster {
 
     /// Waits for a writable leader.
     pub(crate) async fn leader(&self, limit: Duration) -> Result<usize> {
-        let began = Instant::now();
-        loop {
-            for number in 0..MEMBERS {
-                let status = self.status(number).await;
-                if status
-                    .is_some_and(|status| status.role() == Role::Leader && status.serving && status.writable)
-                {
-                    return Ok(number);
-                }
-            }
-            if began.elapsed() > limit {
-                bail!("there is no leader after {limit:?}");
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let found = tokio::time::timeout(limit, find_leader(&self.channels, 0)).await;
+        Ok(found.with_context(|| format!("there is no leader after {limit:?}"))?.0)
     }
 
-    async fn status(&self, number: usize) -> Option<StatusResponse> {
-        self.brokers[number].as_ref()?;
-        let mut client = ControlClient::new(self.channels[number].clone());
-        let answer = tokio::time::timeout(CALL_TIMEOUT, client.status(StatusRequest {})).await;
-        Some(answer.ok()?.ok()?.into_inner())
+    /// Moments at which a leader may have been lost, for the history checker. A slow machine causes elections, too.
+    pub(crate) fn leader_lost(&self) -> Vec<Moment> {
+        self.leader_lost.borrow().clone()
+    }
+}
+
+/// Waits for a writable leader, and asks broker `first` first. Returns its number, its epoch, and a moment before it
+/// answered.
+async fn find_leader(channels: &[Channel], first: usize) -> (usize, u64, Moment) {
+    loop {
+        for number in (first..first + MEMBERS).map(|number| number % MEMBERS) {
+            let asked = Moment::now();
+            let Ok(status) = ControlClient::new(channels[number].clone()).status(StatusRequest {}).await
+            else {
+                continue;
+            };
+            let status = status.into_inner();
+            if status.role() == Role::Leader && status.serving && status.writable {
+                return (number, status.epoch.unwrap_or_default().number, asked);
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Notes each change of the epoch. Its exact moment is unknown, so the notes cover the time from the last sight of the
+/// old leader to the first sight of the new one.
+async fn watch_leaders(channels: Vec<Channel>, lost: watch::Sender<Vec<Moment>>) {
+    let mut last = find_leader(&channels, 0).await;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL * 2).await;
+        let (leader, epoch, seen) = last;
+        last = find_leader(&channels, leader).await;
+        if last.1 != epoch {
+            let moments = (seen.0..Moment::now().0).step_by(POLL_INTERVAL.subsec_nanos() as usize);
+            lost.send_modify(|lost| lost.extend(moments.map(Moment)));
+        }
     }
 }
 

@@ -4,20 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 use tokio::sync::watch;
 
+use crate::HANG_LIMIT;
 use crate::cluster::{Cluster, Policy};
 use crate::launcher::Launcher;
 
 /// Its name on the command line, and for `run`.
 pub(crate) const NAME: &str = "example";
-/// For each step. The example keeps the intervals of the library, which are up to 30 s.
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// Confirmed sends before the kill, and after it.
 const MIN_SENDS: usize = 20;
 
@@ -57,23 +55,11 @@ impl Orders {
     }
 }
 
-/// Runs the test and prints its result. Returns whether it passed.
-pub(crate) async fn test(program: &Path, folder: &Path, launcher: &Launcher) -> bool {
-    let began = Instant::now();
-    let result = run(program, &folder.join(NAME), launcher).await;
-    let name = "test scenario examples/java-classic with the leader killed";
-    let seconds = began.elapsed().as_secs_f64();
-    match &result {
-        Ok(text) => println!("{name} ... ok ({seconds:.0} s) {text}"),
-        Err(error) => println!("{name} ... FAILED ({seconds:.0} s)\n    {error:#}"),
-    }
-    result.is_ok()
-}
-
-async fn run(program: &Path, folder: &Path, launcher: &Launcher) -> Result<String> {
+/// Runs the test. Returns what happened to the orders.
+pub(crate) async fn run(program: &Path, folder: &Path, launcher: &Launcher) -> Result<String> {
     std::fs::create_dir_all(folder)?;
     let mut cluster = Cluster::start(program, folder, Policy::Open).await?;
-    cluster.leader(TIMEOUT).await?;
+    cluster.leader(HANG_LIMIT).await?;
     let programs =
         Programs { launcher, endpoint: cluster.classic_endpoint(), orders: watch::Sender::default() };
     let mut producer = programs.start("Producer")?;
@@ -81,7 +67,7 @@ async fn run(program: &Path, folder: &Path, launcher: &Launcher) -> Result<Strin
     let _consumer = programs.start("Consumer")?;
     programs.wait_more("billed", 1).await?;
     programs.wait_more("sent", MIN_SENDS).await?;
-    let leader = cluster.leader(TIMEOUT).await?;
+    let leader = cluster.leader(HANG_LIMIT).await?;
     cluster.kill(leader).await?;
     programs.wait_more("sent", MIN_SENDS).await?;
     producer.kill().await?;
@@ -125,7 +111,7 @@ impl Programs<'_> {
         let mut orders = self.orders.subscribe();
         let timed_out = || format!("waiting for {what}; open are {:?}", self.orders.borrow().open());
         let seen =
-            tokio::time::timeout(TIMEOUT, orders.wait_for(reached)).await.with_context(timed_out)??;
+            tokio::time::timeout(HANG_LIMIT, orders.wait_for(reached)).await.with_context(timed_out)??;
         Ok(seen.clone())
     }
 }

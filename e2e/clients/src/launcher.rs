@@ -6,11 +6,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mainstay_checker::timing;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 use crate::scenarios::Scenario;
+use crate::{HANG_LIMIT, timings};
 
 /// The languages of the official clients.
 pub(crate) const LANGUAGES: [&str; 9] = [
@@ -25,8 +27,8 @@ pub(crate) const LANGUAGES: [&str; 9] = [
     "classic-go",
 ];
 
-/// Time limit for the result of one scenario. It is longer than the limit that the programs themselves use.
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(100);
+/// The libraries' default of 3 s would end when the machine freezes. Brokers answer within 30 s in any case.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of one scenario with one client.
 #[derive(Debug, Clone, Deserialize)]
@@ -37,20 +39,29 @@ pub(crate) enum Outcome {
     Unsupported { reason: String },
 }
 
-/// Figures for the table.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Figures {
-    /// The longest delay of a delayed message after its delivery time.
-    pub(crate) late_ms: Option<u64>,
-    /// The longest time without an acknowledged send.
-    pub(crate) pause_ms: Option<u64>,
+impl Outcome {
+    pub(crate) fn failed(error: &anyhow::Error) -> Self {
+        Self::Failed { reason: format!("{error:#}") }
+    }
 }
 
+/// The further fields of a result. Those whose names end with `_ms` are times.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Figures(BTreeMap<String, serde_json::Value>);
+
 impl Figures {
+    pub(crate) fn of(name: &str, time: Duration) -> Self {
+        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Self(BTreeMap::from([(name.to_owned(), millis.into())]))
+    }
+
+    pub(crate) fn time(&self, name: &str) -> Option<Duration> {
+        self.0.get(name)?.as_u64().map(Duration::from_millis)
+    }
+
     pub(crate) fn text(&self) -> String {
-        let late = self.late_ms.map(|late| format!("late {late} ms"));
-        let pause = self.pause_ms.map(|pause| format!("pause {pause} ms"));
-        late.into_iter().chain(pause).collect::<Vec<_>>().join(", ")
+        let time = |(name, value): (&String, _)| Some(format!("{} {value} ms", name.strip_suffix("_ms")?));
+        self.0.iter().filter_map(time).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -61,6 +72,18 @@ struct Line {
     seconds: f64,
     #[serde(flatten)]
     outcome: Outcome,
+}
+
+impl Line {
+    /// Also records the timings of the scenario.
+    fn verdict(&self, language: &str) -> Verdict {
+        let recorded = match &self.outcome {
+            Outcome::Ok(figures) => timings::record_scenario(language, &self.scenario, self.seconds, figures),
+            _ => Ok(()),
+        };
+        let outcome = recorded.map_or_else(|error| Outcome::failed(&error), |()| self.outcome.clone());
+        Verdict { outcome, seconds: self.seconds }
+    }
 }
 
 /// The result of a scenario, and how long it ran.
@@ -99,6 +122,11 @@ impl Launcher {
         command
     }
 
+    /// The request timeout for scenarios. In the benchmark, the libraries keep their defaults.
+    pub(crate) fn request_timeout() -> Option<Duration> {
+        (!timing::is_measured()).then_some(REQUEST_TIMEOUT)
+    }
+
     /// Installs the library if it is missing.
     pub(crate) async fn install(&self, language: &str) -> Result<()> {
         let mut command = Command::new(&self.script);
@@ -121,8 +149,10 @@ impl Launcher {
         mut on_result: impl FnMut(&str, &Verdict),
     ) -> Result<BTreeMap<String, Verdict>> {
         let mut command = self.command(language);
-        // The broker is already running, so the client must start soon.
-        command.args(["--endpoints", endpoint, "--topic", language, "--start-timeout", "3"]);
+        command.args(["--endpoints", endpoint, "--topic", language, "--start-timeout", "60"]);
+        if let Some(timeout) = Self::request_timeout() {
+            command.args(["--request-timeout", &timeout.as_secs().to_string()]);
+        }
         command.args(["--access-key", &access.user, "--secret-key", &access.secret]);
         command.args(["scenario", "--access-endpoints", &access.endpoint]);
         command.args(scenarios.iter().map(|scenario| scenario.name));
@@ -131,12 +161,12 @@ impl Launcher {
         let mut lines = BufReader::new(output).lines();
         let mut verdicts = BTreeMap::new();
         let silence = loop {
-            match tokio::time::timeout(SCENARIO_TIMEOUT, lines.next_line()).await.map(Result::ok) {
-                Err(_) => break format!("the {language} program printed nothing for {SCENARIO_TIMEOUT:?}"),
+            match tokio::time::timeout(HANG_LIMIT, lines.next_line()).await.map(Result::ok) {
+                Err(_) => break format!("the {language} program printed nothing for {HANG_LIMIT:?}"),
                 Ok(None | Some(None)) => break format!("the {language} program ended early"),
                 Ok(Some(Some(text))) => {
                     let Ok(line) = serde_json::from_str::<Line>(&text) else { continue };
-                    let verdict = Verdict { outcome: line.outcome, seconds: line.seconds };
+                    let verdict = line.verdict(language);
                     on_result(&line.scenario, &verdict);
                     verdicts.insert(line.scenario, verdict);
                 }

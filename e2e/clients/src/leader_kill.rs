@@ -11,32 +11,33 @@ use anyhow::Result;
 use futures::future::join_all;
 use mainstay_checker::Moment;
 
-use self::parts::{
-    START_TIMEOUT, User, add_file, consumer, producer, reader, revoked_producer, second_member,
-};
+use self::parts::{User, add_file, consumer, producer, reader, revoked_producer, second_member};
+use crate::HANG_LIMIT;
 use crate::admin::Admin;
-use crate::checks::Files;
+use crate::checks::{Files, Timeline};
 use crate::classic::is_classic;
 use crate::cluster::{Cluster, Policy};
 use crate::launcher::{Launcher, Verdict};
+use crate::report::Report;
 use crate::scenarios::Scenario;
 use crate::selection::Selection;
+use crate::timings::Step;
 use crate::worker::{Counts, Part, Worker};
 use crate::workloads::{Evidence, Workload};
 
-/// Acknowledged sends of each producer before the kill, and of sends that began after it.
+/// Acknowledged sends of each producer before the kill, and after it.
 const MIN_SENDS: u64 = 20;
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
-/// The least time limit for classic producers. They send half as fast, and with a low priority.
-const CLASSIC_TIMEOUT: Duration = Duration::from_secs(180);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of transaction checks that must come after the kill. The first comes after 6 s.
 const MIN_CHECKS: u64 = 5;
-const EVENT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Number of sends with a revoked right that must be rejected, before and after the kill.
 const MIN_REFUSALS: u64 = 5;
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often the histories are read while the consumers finish.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The name of a test in the output.
+pub(crate) fn test_name(subject: &str) -> String {
+    format!("leader-killed/{subject}")
+}
 
 /// The programs of one language: one with all producers, one with all consumers.
 struct Client {
@@ -61,12 +62,17 @@ struct Cell {
 /// One run of all clients and workloads, with one kill.
 pub(crate) struct Run {
     cluster: Cluster,
+    /// Whether the clients speak the classic protocol.
+    classic: bool,
     clients: Vec<Client>,
     cells: Vec<Cell>,
     /// Language, workload, and the reason why the library does not support it.
     unsupported: Vec<(&'static str, Workload, &'static str)>,
-    /// This file is created when the producers have ended. Consumers wait for it.
-    producers_ended: PathBuf,
+    /// This file is created when all messages have arrived. Consumers do not end before.
+    all_arrived: PathBuf,
+    /// The same for the readers of dead letters. They must end after the consumer groups, because only then the checker
+    /// looks for missing dead letters.
+    groups_ended: PathBuf,
     /// This file tells classic producers to send no more.
     sent_enough: PathBuf,
 }
@@ -82,6 +88,7 @@ pub(crate) async fn all(
     launcher: &Launcher,
     languages: &[&'static str],
     selection: &Selection,
+    report: &Report,
     busy: impl Sized,
 ) -> Result<BTreeMap<&'static str, BTreeMap<String, Verdict>>> {
     let began = Instant::now();
@@ -90,49 +97,54 @@ pub(crate) async fn all(
     }
     std::fs::create_dir(folder)?;
     let cluster = Cluster::start(program, folder, Policy::Strict).await?;
-    let leader = cluster.leader(START_TIMEOUT).await?;
-    let admin = Admin::new(&cluster.internal(leader))?;
-    let mut run = Run::new(cluster, folder);
+    let admin = Admin::new(&cluster.internal(cluster.leader(HANG_LIMIT).await?))?;
+    let mut run = Run::new(cluster, is_classic(languages[0]), folder);
     for language in languages {
         run.add(&admin, folder, launcher, language, &selection.workloads(language)).await?;
     }
-    run.wait("acknowledged sends", START_TIMEOUT, |_, now| now.acknowledged >= MIN_SENDS).await;
+    run.wait_sends(Step::FIRST_SENDS).await;
     println!("    all clients send after {:.0} s", began.elapsed().as_secs_f64());
     run.wait_classic_consumers().await;
-    run.revoke().await?;
+    let settled_at = Moment::now();
+    run.revoke(&admin).await?;
     run.wait_refusals().await;
-    run.save_counts();
     // On a busy machine, the leader may have changed.
-    let leader = run.cluster.leader(START_TIMEOUT).await?;
+    let leader = run.cluster.leader(HANG_LIMIT).await?;
     let killed_at = Moment::now();
     run.cluster.kill(leader).await?;
-    let killed = Instant::now();
-    run.wait("acknowledged sends after the kill", RECOVERY_TIMEOUT, |before, now| {
-        now.acknowledged >= before.acknowledged + MIN_SENDS
-    })
-    .await;
-    println!(
-        "    each producer has {MIN_SENDS} more acknowledged sends {:.1} s after the kill",
-        killed.elapsed().as_secs_f64()
-    );
+    run.save_counts();
+    run.wait_sends(Step::RECOVERY).await;
+    let seconds = Moment::now().since(killed_at).as_secs_f64();
+    println!("    each producer has {MIN_SENDS} more acknowledged sends {seconds:.1} s after the kill");
     run.cluster.start_missing().await?;
     run.wait_refusals().await;
     run.wait_transaction_checks().await;
-    run.wait_classic_arrivals().await?;
-    run.stop_producers().await;
-    drop(busy);
+    if run.classic {
+        // Classic decisions are never confirmed, so the producers must answer checks until everything has arrived.
+        run.wait_last_sends().await?;
+        run.wait_arrivals().await;
+        run.stop_producers().await;
+        drop(busy);
+    } else {
+        run.stop_producers().await;
+        drop(busy);
+        run.wait_arrivals().await;
+    }
     run.drain().await?;
-    Ok(run.verdicts(killed_at, began))
+    let leader_lost = [vec![killed_at], run.cluster.leader_lost()].concat();
+    Ok(run.verdicts(&Timeline { settled_at, killed_at, leader_lost }, began, report))
 }
 
 impl Run {
-    fn new(cluster: Cluster, folder: &Path) -> Self {
+    fn new(cluster: Cluster, classic: bool, folder: &Path) -> Self {
         Self {
             cluster,
+            classic,
             clients: Vec::new(),
             cells: Vec::new(),
             unsupported: Vec::new(),
-            producers_ended: folder.join("producers-ended"),
+            all_arrived: folder.join("all-arrived"),
+            groups_ended: folder.join("groups-ended"),
             sent_enough: folder.join("sent-enough"),
         }
     }
@@ -146,11 +158,10 @@ impl Run {
         language: &'static str,
         workloads: &[Workload],
     ) -> Result<()> {
-        let endpoint =
-            if is_classic(language) { self.cluster.classic_endpoint() } else { self.cluster.endpoint() };
+        let endpoint = if self.classic { self.cluster.classic_endpoint() } else { self.cluster.endpoint() };
         let user = User { name: language.to_owned(), secret: format!("secret-of-{language}") };
         admin.user(&user.name, &user.secret, &format!("{language}-*")).await?;
-        let (mut senders, mut receivers) = (Vec::new(), Vec::new());
+        let (mut senders, mut receivers, mut readers) = (Vec::new(), Vec::new(), Vec::new());
         for workload in workloads {
             if let Some(reason) = workload.unsupported_in(language) {
                 self.unsupported.push((language, *workload, reason));
@@ -165,7 +176,7 @@ impl Run {
                     .push(Part { name: second_member(&topic), ..user.consumer(&endpoint, &topic, workload) });
             }
             if workload.scenario.dead_letters {
-                receivers.push(user.reader(&endpoint, &topic));
+                readers.push(user.reader(&endpoint, &topic));
             }
             if workload.evidence == Evidence::Refusals {
                 let revoked = User { name: revoked_producer(&topic), secret: user.secret.clone() };
@@ -184,8 +195,10 @@ impl Run {
         if senders.is_empty() {
             return Ok(());
         }
-        add_file(&mut receivers, "--idle-after", &self.producers_ended);
-        if is_classic(language) {
+        add_file(&mut receivers, "--idle-after", &self.all_arrived);
+        add_file(&mut readers, "--idle-after", &self.groups_ended);
+        receivers.append(&mut readers);
+        if self.classic {
             add_file(&mut senders, "--send-until", &self.sent_enough);
         }
         let start = |role: &str, parts: &[Part]| {
@@ -203,137 +216,120 @@ impl Run {
         }
     }
 
-    /// Waits for the producers of all clients and workloads.
-    async fn wait(
-        &mut self,
-        what: &'static str,
-        limit: Duration,
-        enough: impl Fn(&Counts, &Counts) -> bool + Copy + Send,
-    ) {
-        self.wait_where(
-            |_, _| true,
-            |cell, _| {
-                let before = cell.before;
-                (producer(&cell.topic), what, limit, move |now: &Counts| enough(&before, now))
-            },
-        )
+    /// Waits until the producers of all clients and workloads have enough more acknowledged sends.
+    async fn wait_sends(&mut self, step: Step) {
+        self.wait_counts(step, |cell, client| {
+            let wanted = cell.before.acknowledged + MIN_SENDS;
+            Some((&client.producers, producer(&cell.topic), move |now: &Counts| now.acknowledged >= wanted))
+        })
         .await;
     }
 
-    /// Waits for certain counts. `wanted` chooses the cells, and cells with a problem are skipped. `goal` returns the
-    /// part of the program, the name of the event, the time limit, and the condition.
-    async fn wait_where<E: Fn(&Counts) -> bool + Send>(
+    /// Waits for certain counts. `goal` returns the program, its part and the condition, or `None` if nothing is
+    /// expected of this cell. Cells with a problem are skipped.
+    async fn wait_counts<E: Fn(&Counts) -> bool + Send>(
         &mut self,
-        wanted: impl Fn(&Cell, &str) -> bool,
-        goal: impl Fn(&Cell, &Worker) -> (String, &'static str, Duration, E),
+        step: Step,
+        goal: impl for<'a> Fn(&Cell, &'a Client) -> Option<(&'a Worker, String, E)>,
     ) {
-        let (clients, goal) = (&self.clients, &goal);
+        let began = Instant::now();
         let cells = self.cells.iter_mut().filter(|cell| cell.problem.is_none());
-        let cells = cells.filter(|cell| wanted(cell, clients[cell.client].language));
-        join_all(cells.map(|cell| async move {
-            let producers = &clients[cell.client].producers;
-            let (part, what, limit, enough) = goal(cell, producers);
-            let is_classic = is_classic(clients[cell.client].language);
-            let limit = if is_classic { limit.max(CLASSIC_TIMEOUT) } else { limit };
-            cell.problem = producers.wait_counts(&part, what, limit, enough).await.err();
-        }))
-        .await;
+        let waits = cells.filter_map(|cell| {
+            let (worker, part, enough) = goal(cell, &self.clients[cell.client])?;
+            Some(async move { cell.problem = worker.wait_counts(&part, step.name, enough).await.err() })
+        });
+        if !join_all(waits).await.is_empty() {
+            step.record(self.classic, began);
+        }
     }
 
     /// Waits until the classic consumers have their queues, so that the kill hits them at work.
     async fn wait_classic_consumers(&mut self) {
-        let clients = &self.clients;
-        let cells = self.cells.iter_mut().filter(|cell| cell.problem.is_none());
-        join_all(cells.filter(|cell| is_classic(clients[cell.client].language)).map(|cell| async move {
-            let (consumers, part) = (&clients[cell.client].consumers, consumer(&cell.topic));
-            let working =
-                consumers.wait_counts(&part, "a message", START_TIMEOUT, |now| now.acknowledged > 0);
-            cell.problem = working.await.err();
-        }))
+        let classic = self.classic;
+        self.wait_counts(Step::FIRST_MESSAGE, |cell, client| {
+            classic.then_some((&client.consumers, consumer(&cell.topic), |now: &Counts| now.acknowledged > 0))
+        })
         .await;
     }
 
     /// Revokes the right to send of the producers that test this.
-    async fn revoke(&self) -> Result<()> {
+    async fn revoke(&self, admin: &Admin) -> Result<()> {
         for cell in self.cells.iter().filter(|cell| cell.workload.evidence == Evidence::Refusals) {
-            let began = Instant::now();
-            loop {
-                let leader = self.cluster.leader(START_TIMEOUT).await?;
-                let admin = Admin::new(&self.cluster.internal(leader))?;
-                match admin.revoke(&revoked_producer(&cell.topic), &cell.topic).await {
-                    Ok(()) => break,
-                    // On a busy machine, the leader may have changed in the meantime.
-                    Err(error) if began.elapsed() > RECOVERY_TIMEOUT => return Err(error),
-                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
-                }
-            }
+            admin.revoke(&revoked_producer(&cell.topic), &cell.topic).await?;
         }
         Ok(())
     }
 
     /// Waits until more sends with a revoked right are rejected.
     async fn wait_refusals(&mut self) {
-        self.wait_where(
-            |cell, _| cell.workload.evidence == Evidence::Refusals,
-            |cell, producers| {
-                let part = revoked_producer(&cell.topic);
-                let wanted = producers.counts(&part).failed + MIN_REFUSALS;
-                (part, "rejected sends", EVENT_TIMEOUT, move |now: &Counts| now.failed >= wanted)
-            },
-        )
+        self.wait_counts(Step::REFUSALS, |cell, client| {
+            let part = revoked_producer(&cell.topic);
+            let wanted = client.producers.counts(&part).failed + MIN_REFUSALS;
+            let goal = (&client.producers, part, move |now: &Counts| now.failed >= wanted);
+            (cell.workload.evidence == Evidence::Refusals).then_some(goal)
+        })
         .await;
     }
 
     /// Waits for transaction checks after the kill.
     async fn wait_transaction_checks(&mut self) {
-        self.wait_where(
-            |cell, language| cell.workload.needs_transaction_checks(language),
-            |cell, _| {
-                let wanted = cell.before.asked + MIN_CHECKS;
-                let what = "transaction checks after the kill";
-                (producer(&cell.topic), what, EVENT_TIMEOUT, move |now: &Counts| now.asked >= wanted)
-            },
-        )
+        self.wait_counts(Step::CHECKS, |cell, client| {
+            let wanted = cell.before.asked + MIN_CHECKS;
+            let goal = (&client.producers, producer(&cell.topic), move |now: &Counts| now.asked >= wanted);
+            cell.workload.needs_transaction_checks(client.language).then_some(goal)
+        })
         .await;
     }
 
-    /// Lets classic producers finish, and waits until their messages have arrived. Silence would prove little: a pull
-    /// that the killed broker held may wait 30 s for its answer. The checker reports missing messages.
-    async fn wait_classic_arrivals(&mut self) -> Result<()> {
+    /// Lets classic producers finish their sends.
+    async fn wait_last_sends(&mut self) -> Result<()> {
         std::fs::write(&self.sent_enough, "")?;
-        self.wait_where(
-            |_, language| is_classic(language),
-            |cell, _| {
-                (producer(&cell.topic), "the last send", EVENT_TIMEOUT, |now: &Counts| now.finished > 0)
-            },
-        )
+        self.wait_counts(Step::LAST_SEND, |cell, client| {
+            Some((&client.producers, producer(&cell.topic), |now: &Counts| now.finished > 0))
+        })
         .await;
-        let began = Instant::now();
-        for cell in self.cells.iter().filter(|cell| cell.problem.is_none()) {
-            let client = &self.clients[cell.client];
-            let files = cell.files(client);
-            while is_classic(client.language) && !files.has_all_arrived() && began.elapsed() < DRAIN_TIMEOUT {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        }
         Ok(())
     }
 
+    /// Waits until all messages have arrived. Silence would prove little: a message whose answer was lost may come
+    /// again only after a minute, and a pull that the killed broker held may wait 30 s for its answer.
+    async fn wait_arrivals(&self) {
+        let began = Instant::now();
+        self.wait_histories(began, Files::has_all_arrived).await;
+        Step::ARRIVAL.record(self.classic, began);
+    }
+
+    /// Waits until the histories of each cell meet the condition. If they never do, the checks report what is missing.
+    async fn wait_histories(&self, began: Instant, condition: impl Fn(&Files) -> bool) {
+        for cell in self.cells.iter().filter(|cell| cell.problem.is_none()) {
+            let files = cell.files(&self.clients[cell.client]);
+            while !condition(&files) && began.elapsed() < HANG_LIMIT {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
     async fn stop_producers(&mut self) {
+        let began = Instant::now();
         for client in &mut self.clients {
             client.end = client.producers.stop();
         }
         for client in &mut self.clients {
-            let ended = client.producers.wait_exit(STOP_TIMEOUT).await;
+            let ended = client.producers.wait_exit().await;
             client.end = std::mem::replace(&mut client.end, Ok(())).and(ended);
         }
+        Step::STOP.record(self.classic, began);
     }
 
-    /// Consumers end by themselves when no more messages arrive.
+    /// Lets the consumers end when no more messages arrive: first the consumer groups, then the readers of their dead
+    /// letters.
     async fn drain(&mut self) -> Result<()> {
-        std::fs::write(&self.producers_ended, "")?;
+        std::fs::write(&self.all_arrived, "")?;
+        let is_read = |files: &Files| files.has_group_ended() && files.has_all_arrived();
+        self.wait_histories(Instant::now(), |files| files.reader.is_none() || is_read(files)).await;
+        std::fs::write(&self.groups_ended, "")?;
         join_all(self.clients.iter_mut().map(|client| async {
-            let ended = client.consumers.wait_exit(DRAIN_TIMEOUT).await;
+            let ended = client.consumers.wait_exit().await;
             client.end = std::mem::replace(&mut client.end, Ok(())).and(ended);
         }))
         .await;

@@ -15,14 +15,16 @@ pub(crate) struct Selection {
     pub(crate) languages: Vec<&'static str>,
     /// Without names, everything is selected.
     names: Vec<String>,
+    /// Whether only what records timings is selected.
+    pub(crate) timed: bool,
 }
 
 impl Selection {
     pub(crate) fn everything() -> Self {
-        Self { languages: LANGUAGES.to_vec(), names: Vec::new() }
+        Self { languages: LANGUAGES.to_vec(), names: Vec::new(), timed: false }
     }
 
-    pub(crate) fn new(languages: &[String], names: &[String]) -> Result<Self> {
+    pub(crate) fn new(languages: &[String], names: &[String], timed: bool) -> Result<Self> {
         for name in languages {
             ensure!(LANGUAGES.contains(&name.as_str()), "there is no client {name}; there are {LANGUAGES:?}");
         }
@@ -31,7 +33,7 @@ impl Selection {
             ensure!(known.contains(&name.as_str()), "there is no scenario {name}; see --list");
         }
         let languages = LANGUAGES.into_iter().filter(|language| is_wanted(languages, language)).collect();
-        Ok(Self { languages, names: names.to_vec() })
+        Ok(Self { languages, names: names.to_vec(), timed })
     }
 
     /// The clients that have something to do: first those for gRPC, then the classic ones.
@@ -48,12 +50,13 @@ impl Selection {
 
     pub(crate) fn workloads(&self, language: &str) -> Vec<Workload> {
         let all: &[Workload] = if is_classic(language) { &classic::WORKLOADS } else { &WORKLOADS };
-        all.iter().copied().filter(|workload| is_wanted(&self.names, workload.scenario.name)).collect()
+        let wanted = all.iter().copied().filter(|workload| is_wanted(&self.names, workload.scenario.name));
+        wanted.filter(|workload| !self.timed || workload.is_timed()).collect()
     }
 
     /// The example goes with the client that it uses.
     pub(crate) fn has_example(&self) -> bool {
-        self.languages.contains(&"classic-java5") && is_wanted(&self.names, example::NAME)
+        !self.timed && self.languages.contains(&"classic-java5") && is_wanted(&self.names, example::NAME)
     }
 
     pub(crate) fn scenario_names(&self) -> Vec<&'static str> {

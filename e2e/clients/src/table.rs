@@ -17,15 +17,6 @@ impl Results {
         }
     }
 
-    /// The number of failed results.
-    pub(crate) fn failures(&self) -> usize {
-        self.0.values().filter(|verdict| matches!(verdict.outcome, Outcome::Failed { .. })).count()
-    }
-
-    pub(crate) fn passed(&self) -> usize {
-        self.0.values().filter(|verdict| matches!(verdict.outcome, Outcome::Ok(_))).count()
-    }
-
     /// The table as text. A dash stands for a scenario that is not meant for the client.
     pub(crate) fn render(&self, languages: &[&str], scenarios: &[&str]) -> String {
         let mut table = Table::new();
@@ -91,6 +82,5 @@ mod tests {
         assert_eq!(text.matches("not supported [2]").count(), 2, "{text}");
         assert_eq!(text.matches(" -").count(), 2, "{text}");
         assert!(text.ends_with("[1] broken\n[2] cannot"), "{text}");
-        assert_eq!((results.passed(), results.failures()), (1, 1));
     }
 }

@@ -2,9 +2,9 @@
 //! history.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -13,6 +13,8 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
+
+use crate::HANG_LIMIT;
 
 /// The counts that a part prints regularly.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
@@ -47,6 +49,8 @@ pub(crate) struct Worker {
     name: String,
     child: Child,
     folder: PathBuf,
+    /// The file with the error output of the program.
+    errors: PathBuf,
     counts: watch::Receiver<BTreeMap<String, Counts>>,
 }
 
@@ -62,6 +66,9 @@ impl Worker {
             ]);
             command.arg(history(folder, &part.name));
         }
+        // The Python library prints a stack trace for every heartbeat that fails.
+        let errors = folder.join(format!("{}.log", name.replace(' ', "-")));
+        command.stderr(File::create(&errors).with_context(|| format!("create {}", errors.display()))?);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start e2e/clients/run")?;
         let output = child.stdout.take().context("no stdout")?;
         let (sender, counts) = watch::channel(BTreeMap::new());
@@ -75,7 +82,7 @@ impl Worker {
                 }
             }
         });
-        Ok(Self { name: name.to_owned(), child, folder: folder.to_owned(), counts })
+        Ok(Self { name: name.to_owned(), child, folder: folder.to_owned(), errors, counts })
     }
 
     pub(crate) fn history(&self, part: &str) -> PathBuf {
@@ -91,16 +98,15 @@ impl Worker {
         &self,
         part: &str,
         what: &str,
-        limit: Duration,
         enough: impl Fn(&Counts) -> bool + Send,
     ) -> Result<()> {
         let mut counts = self.counts.clone();
         let reached = counts.wait_for(|counts| counts.get(part).is_some_and(&enough));
-        match tokio::time::timeout(limit, reached).await {
+        match tokio::time::timeout(HANG_LIMIT, reached).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => bail!("{} ended before {what}", self.name),
+            Ok(Err(_)) => bail!("{} ended before {what}; see {}", self.name, self.errors.display()),
             Err(_) => {
-                bail!("timed out after {limit:?} waiting for {what} of {part}: {:?}", self.counts(part))
+                bail!("timed out after {HANG_LIMIT:?} waiting for {what} of {part}: {:?}", self.counts(part))
             }
         }
     }
@@ -113,12 +119,12 @@ impl Worker {
     }
 
     /// Waits until the program has ended by itself.
-    pub(crate) async fn wait_exit(&mut self, limit: Duration) -> Result<()> {
-        let Ok(status) = tokio::time::timeout(limit, self.child.wait()).await else {
-            bail!("{} is still running after {limit:?}", self.name);
+    pub(crate) async fn wait_exit(&mut self) -> Result<()> {
+        let Ok(status) = tokio::time::timeout(HANG_LIMIT, self.child.wait()).await else {
+            bail!("{} is still running after {HANG_LIMIT:?}", self.name);
         };
         let status = status?;
-        ensure!(status.success(), "{} ended with {status}", self.name);
+        ensure!(status.success(), "{} ended with {status}; see {}", self.name, self.errors.display());
         Ok(())
     }
 }

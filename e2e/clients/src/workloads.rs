@@ -79,10 +79,9 @@ pub(crate) const WORKLOADS: [Workload; 13] = [
         evidence: Evidence::TransactionChecks,
         ..PLAIN_WORKLOAD
     },
-    // A message that was lost on its way to a push consumer comes again after 60 s.
     Workload {
         scenario: Scenario { name: "push", ..PLAIN },
-        consume: &["--kind", "push", "--give-back", "1", "--until-idle", "66"],
+        consume: &["--kind", "push", "--give-back", "1"],
         evidence: Evidence::Redeliveries,
         ..PLAIN_WORKLOAD
     },
@@ -125,6 +124,16 @@ pub(crate) const WORKLOADS: [Workload; 13] = [
 ];
 
 impl Workload {
+    /// Whether the pauses of its producer are recorded.
+    pub(crate) fn shows_pauses(&self) -> bool {
+        self.scenario.name == "normal"
+    }
+
+    /// Whether it has timings of its own.
+    pub(crate) fn is_timed(&self) -> bool {
+        self.shows_pauses() || matches!(self.evidence, Evidence::TransactionChecks | Evidence::Refusals)
+    }
+
     /// Why the library of a language does not support this workload. `None` if it does.
     pub(crate) fn unsupported_in(&self, language: &str) -> Option<&'static str> {
         match (language, self.scenario.name) {

@@ -28,36 +28,34 @@ final class AdminScenes {
 
     private static void resources(Stage stage) throws Exception {
         Administrator admin = Administrator.start(stage);
-        topic(admin, stage.name + "-made");
-        group(admin, stage.name + "-made");
+        topic(stage, admin, stage.name + "-made");
+        group(stage, admin, stage.name + "-made");
         var runtime = admin.client().fetchBrokerRuntimeStats(admin.address()).getTable();
         // The dashboard fails without one of these.
         var needed = List.of("brokerVersionDesc", "putTps", "getTotalTps", "msgPutTotalTodayNow");
         Stage.expect(runtime.keySet().containsAll(needed), "the runtime statistics are " + runtime);
     }
 
-    private static void topic(Administrator admin, String name) throws Exception {
+    private static void topic(Stage stage, Administrator admin, String name) throws Exception {
         DefaultMQAdminExt client = admin.client();
-        Main.createTopic(admin, name, 3);
+        stage.run(() -> Main.createTopic(admin, name, 3));
         Stage.same("the queues of a new topic", 3, client.examineTopicStats(name).getOffsetTable().size());
-        client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 3, 3, 6));
+        stage.run(() -> client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 3, 3, 6)));
         // Unlike in RocketMQ, the queues of a topic are fixed.
-        Stage.refused("another number of queues", ILLEGAL_OPERATION, () -> {
-            client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 5, 5, 6));
-            return null;
-        });
+        stage.refused("another number of queues", ILLEGAL_OPERATION,
+            () -> client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 5, 5, 6)));
         var route = client.examineTopicRouteInfo(name).getQueueDatas().get(0);
         Stage.same("the route", List.of(admin.broker(), 3, 3, 6),
             List.of(route.getBrokerName(), route.getReadQueueNums(), route.getWriteQueueNums(), route.getPerm()));
         Stage.same("the configured queues", 3, client.examineTopicConfig(admin.address(), name).getWriteQueueNums());
         Stage.expect(client.fetchAllTopicList().getTopicList().contains(name), "the new topic is not listed");
-        client.deleteTopicInBroker(Set.of(admin.address()), name);
+        stage.run(() -> client.deleteTopicInBroker(Set.of(admin.address()), name));
         Stage.expect(!client.fetchAllTopicList().getTopicList().contains(name), "the deleted topic is listed");
-        Stage.refused("the route of a deleted topic", Problem.TOPIC_NOT_EXIST,
+        stage.refused("the route of a deleted topic", Problem.TOPIC_NOT_EXIST,
             () -> client.examineTopicRouteInfo(name));
     }
 
-    private static void group(Administrator admin, String name) throws Exception {
+    private static void group(Stage stage, Administrator admin, String name) throws Exception {
         DefaultMQAdminExt client = admin.client();
         var group = Main.newGroup();
         group.setGroupName(name);
@@ -66,14 +64,14 @@ final class AdminScenes {
             client.createAndUpdateSubscriptionGroupConfig(admin.address(), group);
             return client.examineSubscriptionGroupConfig(admin.address(), name).getRetryMaxTimes();
         };
-        Stage.same("the retries of a new group", 5, update.call());
-        Stage.same("the retries after an equal update", 5, update.call());
+        Stage.same("the retries of a new group", 5, stage.call(update));
+        Stage.same("the retries after an equal update", 5, stage.call(update));
         group.setRetryMaxTimes(7);
-        Stage.refused("another number of retries", ILLEGAL_OPERATION, update);
-        Stage.refused("the connections of an unused group", CONSUMER_NOT_ONLINE,
+        stage.refused("another number of retries", ILLEGAL_OPERATION, update::call);
+        stage.refused("the connections of an unused group", CONSUMER_NOT_ONLINE,
             () -> client.examineConsumerConnectionInfo(name));
-        client.deleteSubscriptionGroup(admin.address(), name);
-        var groups = client.getAllSubscriptionGroup(admin.address(), client.getMqClientApiTimeout());
+        stage.run(() -> client.deleteSubscriptionGroup(admin.address(), name));
+        var groups = client.getAllSubscriptionGroup(admin.address(), Stage.LONG_TIMEOUT);
         Stage.expect(!groups.getSubscriptionGroupTable().containsKey(name), "the deleted group is listed");
     }
 
@@ -86,11 +84,13 @@ final class AdminScenes {
         for (String body : Stage.numbered("m", MESSAGES)) {
             sender.send(stage.message(body));
         }
-        inbox.await(MESSAGES);
+        inbox.expectAll(Stage.numbered("m", MESSAGES));
+        long stored = admin.stored(stage.name);
+        Stage.expect(stored == MESSAGES || stored > MESSAGES && stage.isDisturbed(), stored + " messages are stored");
         stage.until(() -> "committed offsets", () -> {
             // By itself, the library begins to commit only after 10 s.
             consumer.getDefaultMQPushConsumerImpl().persistConsumerOffset();
-            return admin.committed(stage.name) == MESSAGES;
+            return admin.committed(stage.name) == stored;
         });
         return inbox;
     }
@@ -99,9 +99,7 @@ final class AdminScenes {
         Administrator admin = Administrator.start(stage);
         DefaultMQAdminExt client = admin.client();
         consumed(stage, admin);
-        var queues = client.examineTopicStats(stage.name).getOffsetTable().values();
-        Stage.same("the queues", Stage.QUEUES, queues.size());
-        Stage.same("the messages", (long) MESSAGES, queues.stream().mapToLong(queue -> queue.getMaxOffset()).sum());
+        Stage.same("the queues", Stage.QUEUES, client.examineTopicStats(stage.name).getOffsetTable().size());
         Stage.same("the lag", 0L, client.examineConsumeStats(stage.name).computeTotalDiff());
         Stage.same("the groups of the topic", Set.of(stage.name),
             client.queryTopicConsumeByWho(stage.name).getGroupList());
@@ -111,9 +109,10 @@ final class AdminScenes {
             consumers.getConsumeType() + " " + consumers.getMessageModel());
         Stage.same("their filter", "*", consumers.getSubscriptionTable().get(stage.name).getSubString());
         String id = consumers.getConnectionSet().iterator().next().getClientId();
-        var held = client.getConsumerRunningInfo(stage.name, id, false).getMqTable().keySet();
-        Stage.same("the queues that the consumer says it has", (long) Stage.QUEUES,
-            held.stream().filter(queue -> queue.getTopic().equals(stage.name)).count());
+        stage.until(() -> "the consumer to say that it has all queues", () -> {
+            var held = stage.call(() -> client.getConsumerRunningInfo(stage.name, id, false)).getMqTable().keySet();
+            return held.stream().filter(queue -> queue.getTopic().equals(stage.name)).count() == Stage.QUEUES;
+        });
         stage.until(() -> "the connection of the producer", () -> {
             try {
                 return client.examineProducerConnectionInfo(stage.name, stage.name).getConnectionSet().size() == 1;
@@ -131,21 +130,25 @@ final class AdminScenes {
             Message message = stage.message(body);
             message.setKeys(List.of("own" + number, "shared" + number % 2));
             SendResult sent = sender.send(message);
-            Stage.same("by offset id", body, Stage.text(admin.client().viewMessage(stage.name, sent.getOffsetMsgId())));
-            Stage.same("by unique key", body, Stage.text(Main.byUniqueKey(admin, stage.name, sent.getMsgId())));
+            Stage.same("by offset id", body,
+                Stage.text(stage.call(() -> admin.client().viewMessage(stage.name, sent.getOffsetMsgId()))));
+            Stage.same("by unique key", body,
+                Stage.text(stage.call(() -> Main.byUniqueKey(admin, stage.name, sent.getMsgId()))));
         }
-        Stage.same("by its own key", List.of("m2"), admin.bodiesWithKey(stage.name, "own2"));
-        Stage.same("by a shared key", List.of("m1", "m3"), admin.bodiesWithKey(stage.name, "shared1"));
+        // When the time of a search is over, the broker answers with what it has found so far.
+        stage.run(() -> stage.sameSequence("by its own key", List.of("m2"), admin.bodiesWithKey(stage.name, "own2")));
+        stage.run(() ->
+            stage.sameSequence("by a shared key", List.of("m1", "m3"), admin.bodiesWithKey(stage.name, "shared1")));
     }
 
     private static void reset(Stage stage) throws Exception {
         long before = System.currentTimeMillis() - 1_000;
         Administrator admin = Administrator.start(stage);
         Inbox inbox = consumed(stage, admin);
-        var offsets = admin.client().resetOffsetByTimestamp(stage.name, stage.name, before, true);
+        List<String> earlier = inbox.bodies();
+        var offsets = stage.call(() -> admin.client().resetOffsetByTimestamp(stage.name, stage.name, before, true));
         Stage.same("the new offsets", Collections.nCopies(Stage.QUEUES, 0L), List.copyOf(offsets.values()));
-        for (String body : Stage.numbered("m", MESSAGES)) {
-            stage.until(() -> body + " again, seen " + inbox.bodies(), () -> inbox.of(body).size() > 1);
-        }
+        stage.until(() -> "all messages again, seen " + inbox.bodies(),
+            () -> earlier.stream().allMatch(body -> inbox.of(body).size() > Collections.frequency(earlier, body)));
     }
 }

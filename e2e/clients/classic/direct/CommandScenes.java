@@ -40,23 +40,28 @@ final class CommandScenes {
         stage.listen(stage.subscription).await("wanted");
         String made = stage.name + "-made";
         String cluster = "-c " + admin.cluster();
-        run(new UpdateTopicSubCommand(), cluster + " -r 2 -w 2 -t " + made, "success");
-        run(new UpdateSubGroupSubCommand(), cluster + " -g " + made, "success");
-        run(new TopicListSubCommand(), "", made);
-        run(new TopicRouteSubCommand(), "-t " + made, admin.address());
-        run(new TopicStatusSubCommand(), "-t " + made, admin.broker());
-        run(new ClusterListSubCommand(), "", "Mainstay");
-        run(new BrokerStatusSubCommand(), "-b " + admin.address(), "putTps");
-        run(new ConsumerConnectionSubCommand(), "-g " + stage.name, "CLUSTERING");
-        run(new ConsumerProgressSubCommand(), "-g " + stage.name, "Diff Total");
-        run(new QueryMsgByKeySubCommand(), "-k key -t " + stage.name, id);
-        run(new ResetOffsetByTimeCommand(), "-s now -g " + stage.name + " -t " + stage.name, admin.broker());
-        run(new DeleteSubscriptionGroupCommand(), cluster + " -g " + made, "success");
-        run(new DeleteTopicSubCommand(), cluster + " -t " + made, "NameServer success");
+        run(stage, new UpdateTopicSubCommand(), cluster + " -r 2 -w 2 -t " + made, "success");
+        run(stage, new UpdateSubGroupSubCommand(), cluster + " -g " + made, "success");
+        run(stage, new TopicListSubCommand(), "", made);
+        run(stage, new TopicRouteSubCommand(), "-t " + made, admin.address());
+        run(stage, new TopicStatusSubCommand(), "-t " + made, admin.broker());
+        run(stage, new ClusterListSubCommand(), "", "Mainstay");
+        run(stage, new BrokerStatusSubCommand(), "-b " + admin.address(), "putTps");
+        run(stage, new ConsumerConnectionSubCommand(), "-g " + stage.name, "CLUSTERING");
+        run(stage, new ConsumerProgressSubCommand(), "-g " + stage.name, "Diff Total");
+        run(stage, new QueryMsgByKeySubCommand(), "-k key -t " + stage.name, id);
+        run(stage, new ResetOffsetByTimeCommand(), "-s now -g " + stage.name + " -t " + stage.name, admin.broker());
+        run(stage, new DeleteSubscriptionGroupCommand(), cluster + " -g " + made, "success");
+        run(stage, new DeleteTopicSubCommand(), cluster + " -t " + made, "NameServer success");
         Stage.expect(!admin.client().fetchAllTopicList().getTopicList().contains(made), "the deleted topic is listed");
     }
 
-    private static void run(SubCommand command, String line, String expected) throws Exception {
+    /** The commands have a fixed timeout of 5 s. */
+    private static void run(Stage stage, SubCommand command, String line, String expected) throws Exception {
+        stage.run(() -> runOnce(command, line, expected));
+    }
+
+    private static void runOnce(SubCommand command, String line, String expected) throws Exception {
         Options options = command.buildCommandlineOptions(ServerUtil.buildCommandlineOptions(new Options()));
         ByteArrayOutputStream output = new ByteArrayOutputStream();
         PrintStream out = System.out;

@@ -12,6 +12,9 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/primitive"
 )
 
+// maxIdleStep is the most that one wait adds to the idle time. While the machine is frozen, no message can come.
+const maxIdleStep = 500 * time.Millisecond
+
 type receiving struct {
 	arguments *arguments
 	history   *history
@@ -68,11 +71,14 @@ func (r *receiving) start() (func(), error) {
 // repeat returns why the consumer ends.
 func (r *receiving) repeat(stop context.Context, step func()) string {
 	a := r.arguments
-	for idleSince := time.Now(); stop.Err() == nil; step() {
+	for idle := time.Duration(0); stop.Err() == nil; {
+		began := time.Now()
+		step()
+		idle += min(time.Since(began), maxIdleStep)
 		if r.busy.Swap(false) || a.idleAfter != "" && !exists(a.idleAfter) {
-			idleSince = time.Now()
+			idle = 0
 		}
-		if a.untilIdle > 0 && time.Since(idleSince) >= a.untilIdle {
+		if a.untilIdle > 0 && idle >= a.untilIdle {
 			return "idle"
 		}
 	}

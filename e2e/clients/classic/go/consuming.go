@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	rocketmq "github.com/apache/rocketmq-client-go/v2"
 	"github.com/apache/rocketmq-client-go/v2/primitive"
 )
 
@@ -25,7 +26,7 @@ func push(s *stage) {
 	both := &inbox{stage: s}
 	first := s.listen(both.add)
 	first.expectAll(round(s, "alone")...)
-	second := must(s.connection.listen(s.wanted, both.add))
+	second := must(call(s, func() (rocketmq.PushConsumer, error) { return s.connection.listen(s.wanted, both.add) }))
 	// While queues change hands, a message may come twice.
 	rounds, sharedInARow := 0, 0
 	both.until("two members with half of the queues each", func() bool {
@@ -49,19 +50,22 @@ func push(s *stage) {
 // pull tries several consumers, because a commit gets no answer, and the next consumer may start too soon for it.
 func pull(s *stage) {
 	bodies := numbered("m", 12)
-	same("the messages", bodies, sendAndPull(s, bodies...))
-	onlyNew := func(body string) bool { return len(sendAndPull(s, body)) == 1 }
-	expect(slices.ContainsFunc(numbered("later", 3), onlyNew), "new consumers do not begin at the committed offset")
+	same("the messages", bodies, withoutRepeats(s, bodies, sendAndPull(s, bodies...)))
+	for tries := 1; len(sendAndPull(s, fmt.Sprint("later", tries))) > 1; tries++ {
+		// A repeated send can give two more consumers a second message.
+		expect(tries < 3 || tries < 5 && s.isDisturbed(), "new consumers do not begin at the committed offset")
+	}
 }
 
 func sendAndPull(s *stage, bodies ...string) []string {
 	for _, body := range bodies {
 		s.send(s.message(body))
 	}
-	box, receiver := &inbox{stage: s}, must(s.connection.pull(s.wanted))
+	box := &inbox{stage: s}
+	receiver := must(call(s, func() (rocketmq.PullConsumer, error) { return s.connection.pull(s.wanted) }))
 	box.until(fmt.Sprint(bodies), func() bool {
 		poll(receiver, box.add)
-		return len(box.of(bodies...)) >= len(bodies)
+		return box.hasAll(bodies)
 	})
 	succeed(receiver.PersistOffset(context.Background(), s.name))
 	succeed(receiver.Shutdown())
@@ -99,14 +103,15 @@ func sql(s *stage) {
 }
 
 func fifo(s *stage) {
+	attempts := numbered("b-", topicQueues)
 	for _, step := range []string{"a", "b", "c", "d"} {
-		round(s, step)
+		attempts = append(attempts, round(s, step)...)
 	}
 	s.wanted.orderly = true
 	box := s.listen(func(message *primitive.MessageExt) bool { return message.Body[0] != 'b' || message.ReconsumeTimes > 0 })
-	box.awaitCount(5 * topicQueues)
+	all := box.awaitAsMany(attempts)
 	for _, key := range numbered("-", topicQueues) {
-		seen := slices.DeleteFunc(box.bodies(), func(body string) bool { return !strings.HasSuffix(body, key) })
+		seen := slices.DeleteFunc(slices.Clone(all), func(body string) bool { return !strings.HasSuffix(body, key) })
 		same("the order", []string{"a" + key, "b" + key, "b" + key, "c" + key, "d" + key}, seen)
 	}
 }
@@ -129,17 +134,24 @@ func deadLetter(s *stage) {
 	id := s.send(message).MsgID
 	s.wanted.attempts = 3
 	box := s.listen(func(*primitive.MessageExt) bool { return false })
-	box.awaitCount(3)
+	box.awaitRetry("bad", 2)
 	dead := deadLetters(s).await("bad")
 	same("the dead letter", []string{id, "paid", "Bern"}, []string{dead.MsgId, dead.GetTags(), dead.GetProperty("city")})
-	attempts := box.all()
-	same("the attempts", 3, len(attempts))
-	for before, again := range attempts[1:] {
-		same("a retry", []any{s.name, id, before + 1}, []any{again.Topic, again.MsgId, int(again.ReconsumeTimes)})
-		pause := again.at.Sub(attempts[before].at)
-		// Without the delay level of the consumer, the second retry would come after 30 s.
-		expect(pause >= retryDelay-clockTolerance && pause < 29*time.Second, "a retry came after %v", pause)
+	var retries []int
+	for _, one := range box.all() {
+		// After the timeout of the last send-back, the library repeats that attempt and counts it as another one.
+		retries = append(retries, min(one.retries, 2))
 	}
+	same("the retries", []int{0, 1, 2}, withoutRepeats(s, []int{0, 1, 2}, retries))
+	var longest time.Duration
+	for before := range 2 {
+		again := box.awaitRetry("bad", before+1)
+		same("topic and id of a retry", []string{s.name, id}, []string{again.Topic, again.MsgId})
+		pause := again.at.Sub(box.awaitRetry("bad", before).at)
+		expect(pause >= retryDelay-clockTolerance, "a retry came after %v", pause)
+		longest = max(longest, pause)
+	}
+	s.result["retry_ms"] = longest.Milliseconds()
 }
 
 func deadLetters(s *stage) *inbox {

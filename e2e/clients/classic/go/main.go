@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/apache/rocketmq-client-go/v2/primitive"
 	"github.com/apache/rocketmq-client-go/v2/rlog"
 )
 
@@ -25,6 +26,8 @@ func main() {
 		fmt.Fprintln(os.Stderr, "clients/run classic-go:", err)
 		os.Exit(2)
 	}
+	// The library panics after the timeout of an asynchronous send, and at a second reply to one request.
+	primitive.PanicHandler = func(problem any) { fmt.Fprintln(os.Stderr, "classic-go: the library panicked:", problem) }
 	if !allAtOnce(lines, run) {
 		os.Exit(1)
 	}
@@ -47,6 +50,7 @@ func allAtOnce[T any](items []T, work func(T) bool) bool {
 
 func run(line *arguments) bool {
 	if line.command == "scenario" {
+		go watchFreezes()
 		return allAtOnce(line.names, func(name string) bool { return play(line, name) })
 	}
 	stop, end := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)

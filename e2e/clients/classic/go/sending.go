@@ -4,6 +4,8 @@ package main
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -12,8 +14,8 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/primitive"
 )
 
-// maxLate is less than the step from one of the delay levels here to the next.
-const maxLate = 3900 * time.Millisecond
+// replyTimeout is also how long a request waits when its send has failed. The library does not report that.
+const replyTimeout = 30 * time.Second
 
 func normal(s *stage) {
 	box := s.listen(nil)
@@ -21,11 +23,10 @@ func normal(s *stage) {
 	message.Flag = -7
 	message.WithProperty("city", "Zürich\t杭州")
 	sent := s.send(message)
-	seen := box.await("fields")
+	seen := awaitStored(box, "fields", sent, 0)
 	same("the fields", []any{s.name, "paid", message.GetKeys(), int32(-7), "Zürich\t杭州", int32(0)},
 		[]any{seen.Topic, seen.GetTags(), seen.GetKeys(), seen.Flag, seen.GetProperty("city"), seen.ReconsumeTimes})
-	same("ids and position", []any{sent.MsgID, sent.OffsetMsgID, sent.MessageQueue.QueueId, sent.QueueOffset},
-		[]any{seen.MsgId, seen.OffsetMsgId, seen.Queue.QueueId, seen.QueueOffset})
+	same("the ids", []string{sent.MsgID, sent.OffsetMsgID}, []string{seen.MsgId, seen.OffsetMsgId})
 	compressed, twice := strings.Repeat("0123456789", 1024), s.message("twice")
 	s.send(s.message(compressed))
 	s.send(twice)
@@ -33,31 +34,61 @@ func normal(s *stage) {
 	first := s.send(s.message("batch0"), s.message("batch1"), s.message("batch2"))
 	box.expectAll("fields", compressed, "twice", "twice", "batch0", "batch1", "batch2")
 	for number, body := range numbered("batch", 3) {
-		same("the offset in a batch", first.QueueOffset+int64(number), box.await(body).QueueOffset)
+		awaitStored(box, body, first, number)
 	}
+}
+
+// awaitStored waits for the message in the place that its receipt names. A repeated send may have left a copy elsewhere.
+func awaitStored(box *inbox, body string, receipt *primitive.SendResult, numberInBatch int) arrival {
+	queue, offset := receipt.MessageQueue.QueueId, receipt.QueueOffset+int64(numberInBatch)
+	return box.awaitWhere(body, fmt.Sprint("in queue ", queue, " at offset ", offset), func(one arrival) bool {
+		return one.Queue.QueueId == queue && one.QueueOffset == offset
+	})
 }
 
 func asynchronous(s *stage) {
 	bodies := numbered("m", 32)
-	answers := make(chan error, len(bodies))
-	for _, body := range bodies {
-		succeed(s.sender.SendAsync(context.Background(), func(_ context.Context, result *primitive.SendResult, err error) {
-			_, err = stored(result, err)
-			answers <- err
-		}, s.message(body)))
-	}
-	for range bodies {
-		succeed(<-answers)
-	}
+	open := bodies
+	must(call(s, func() (_ any, problems error) {
+		answers := map[string]<-chan error{}
+		for _, body := range open {
+			answers[body] = sendAsync(s, body)
+		}
+		open = nil
+		for body, answer := range answers {
+			if err := <-answer; err != nil {
+				open, problems = append(open, body), errors.Join(problems, err)
+			}
+		}
+		return nil, problems
+	}))
 	s.listen(nil).expectAll(bodies...)
 }
 
-func oneWay(s *stage) {
-	bodies := numbered("m", 10)
-	for _, body := range bodies {
-		succeed(s.sender.SendOneWay(context.Background(), s.message(body)))
+func sendAsync(s *stage, body string) <-chan error {
+	// The library may report both a timeout and the answer.
+	answer := make(chan error, 2)
+	err := s.sender.SendAsync(context.Background(), func(_ context.Context, result *primitive.SendResult, err error) {
+		_, err = stored(result, err)
+		answer <- err
+	}, s.message(body))
+	if err != nil {
+		answer <- err
 	}
-	s.listen(nil).expectAll(bodies...)
+	return answer
+}
+
+// oneWay sends again after a freeze, in which the broker may have given up on a message without telling anybody.
+func oneWay(s *stage) {
+	bodies, box := numbered("m", 10), s.listen(nil)
+	for !box.hasAll(bodies) {
+		before := countFreezes()
+		for _, body := range bodies {
+			must(call(s, func() (any, error) { return nil, s.sender.SendOneWay(context.Background(), s.message(body)) }))
+		}
+		box.until(fmt.Sprint(bodies), func() bool { return box.hasAll(bodies) || countFreezes() > before })
+	}
+	box.expectAll(bodies...)
 }
 
 func requestReply(s *stage) {
@@ -72,7 +103,9 @@ func requestReply(s *stage) {
 		return err == nil
 	})
 	for _, question := range numbered("question", 3) {
-		answer := must(s.sender.Request(context.Background(), time.Until(s.deadline), s.message(question)))
+		answer := must(call(s, func() (*primitive.Message, error) {
+			return s.sender.Request(context.Background(), replyTimeout, s.message(question))
+		}))
 		same("the reply", "answer to "+question, string(answer.Body))
 	}
 }
@@ -86,41 +119,49 @@ func delay(s *stage) {
 	for level, wait := range map[int]time.Duration{1: time.Second, 2: 5 * time.Second} {
 		earliest := time.Now().Add(wait)
 		s.send(s.message(wait.String()).WithDelayTimeLevel(level))
-		latest := time.Now().Add(wait + maxLate)
+		latest := time.Now().Add(wait)
 		at := box.await(wait.String()).at
-		expect(at.Sub(earliest) >= -clockTolerance && at.Before(latest), "level %d came %v late", level, at.Sub(earliest))
-		late = max(late, at.Sub(earliest))
+		expect(earliest.Sub(at) <= clockTolerance, "level %d came %v early", level, earliest.Sub(at))
+		late = max(late, at.Sub(latest))
 	}
 	s.result["late_ms"] = late.Milliseconds()
 }
 
 func sendInTransactions(s *stage, decide decisions, bodies ...string) {
-	sender := must(s.connection.transactional(s.name+"-transactions", &selector{}, decide))
+	sender := must(s.connection.transactional(s.name+"-transactions", &s.queues, decide))
 	for _, body := range bodies {
-		must(sender.SendMessageInTransaction(context.Background(), s.message(body)))
+		must(call(s, func() (*primitive.TransactionSendResult, error) {
+			return sender.SendMessageInTransaction(context.Background(), s.message(body))
+		}))
+		s.noteRepeats()
 	}
 }
 
-// commit sends a message during the local transaction, which overtakes the half message. Checks decide nothing here.
+// commit sends a message during the local transaction, which overtakes the half message. Checks decide nothing here,
+// unless the commit may have been lost: it gets no answer.
 func commit(s *stage) {
+	var hasCommitted atomic.Bool
 	sendInTransactions(s, func(_ string, asked bool) primitive.LocalTransactionState {
-		if asked {
+		if !asked {
+			s.send(s.message("during"))
+			hasCommitted.Store(true)
+		} else if !hasCommitted.Load() || !s.isDisturbed() {
 			return primitive.UnknowState
 		}
-		s.send(s.message("during"))
 		return primitive.CommitMessageState
 	}, "half")
 	s.listen(nil).expectInOrder("during", "half")
 }
 
-// rollback commits at every check. So if the broker had missed the rollback, that message would come, too.
+// rollback commits at every check. So if the broker had missed the rollback, that message would come, too. But in a
+// disturbed scenario, the rollback may have been lost or late, and a check must repeat it.
 func rollback(s *stage) {
 	sendDroppedAndKept(s, func(body string, asked bool) primitive.LocalTransactionState {
 		switch {
+		case body == "dropped" && (!asked || s.isDisturbed()):
+			return primitive.RollbackMessageState
 		case asked:
 			return primitive.CommitMessageState
-		case body == "dropped":
-			return primitive.RollbackMessageState
 		}
 		return primitive.UnknowState
 	})
@@ -159,14 +200,17 @@ func access(s *stage) {
 		s.connection:                s.name + "-foreign",
 	} {
 		sender := must(wrong.sender(s.name, &selector{}))
-		_, err := sender.SendSync(context.Background(), primitive.NewMessage(topic, []byte("wrong")))
+		_, err := call(s, func() (*primitive.SendResult, error) {
+			return sender.SendSync(context.Background(), primitive.NewMessage(topic, []byte("wrong")))
+		})
 		expect(err != nil, "a send to %s with %v was not refused", topic, wrong)
 		refused, _ := problem(err)
 		expect(refused, "a send to %s with %v: expected code 16, seen %v", topic, wrong, err)
 	}
-	s.sender = must(s.connection.sender(s.name, &selector{}))
+	s.sender = must(s.connection.sender(s.name, &s.queues))
 	s.send(s.message("right"))
 	// The first attempt fails, because the right to the group must cover its retry topic.
 	box := s.listen(func(message *primitive.MessageExt) bool { return message.ReconsumeTimes > 0 })
+	box.awaitRetry("right", 1)
 	box.expectInOrder("right", "right")
 }

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	rocketmq "github.com/apache/rocketmq-client-go/v2"
@@ -16,7 +17,7 @@ import (
 )
 
 const (
-	limit = 70 * time.Second
+	limit = 120 * time.Second
 	// topicQueues is the number of queues, unless src/classic.rs gives a topic only one.
 	topicQueues = 4
 	// clockTolerance allows for the broker's times, which are whole milliseconds.
@@ -42,8 +43,11 @@ type stage struct {
 	connection connection
 	wanted     subscription
 	sender     rocketmq.Producer
+	queues     selector
 	deadline   time.Time
 	result     fields
+	// hasRepeated is set when a request succeeded only at a later try.
+	hasRepeated atomic.Bool
 }
 
 // play prints a JSON line, and returns whether the scenario did not fail. Its clients end with the process.
@@ -61,7 +65,7 @@ func play(a *arguments, scenario string) (passed bool) {
 		fmt.Println(string(must(json.Marshal(s.result))))
 	}()
 	expect(scenes[scenario] != nil, "this program does not know the scenario")
-	s.sender = must(s.connection.sender(name, &selector{}))
+	s.sender = must(s.connection.sender(name, &s.queues))
 	scenes[scenario](s)
 	return true
 }
@@ -71,7 +75,19 @@ func (s *stage) message(body string) *primitive.Message {
 }
 
 func (s *stage) send(messages ...*primitive.Message) *primitive.SendResult {
-	return must(stored(s.sender.SendSync(context.Background(), messages...)))
+	defer s.noteRepeats()
+	return must(call(s, func() (*primitive.SendResult, error) {
+		return stored(s.sender.SendSync(context.Background(), messages...))
+	}))
+}
+
+// noteRepeats finds out whether the library has repeated a send by itself.
+func (s *stage) noteRepeats() {
+	for message := range s.queues.requests.Range {
+		if s.queues.takeTries(message.(*primitive.Message)) > 1 {
+			s.hasRepeated.Store(true)
+		}
+	}
 }
 
 // listen starts a push consumer. Without work, every message succeeds.
@@ -118,16 +134,18 @@ type inbox struct {
 	arrivals []arrival
 }
 
+// arrival has a copy of the retries, because the library counts those that it makes by itself in the message.
 type arrival struct {
 	*primitive.MessageExt
-	at time.Time
+	retries int
+	at      time.Time
 }
 
 // add always returns true, so that it can be a listener.
 func (box *inbox) add(message *primitive.MessageExt) bool {
 	box.mutex.Lock()
 	defer box.mutex.Unlock()
-	box.arrivals = append(box.arrivals, arrival{message, time.Now()})
+	box.arrivals = append(box.arrivals, arrival{message, int(message.ReconsumeTimes), time.Now()})
 	return true
 }
 
@@ -156,23 +174,41 @@ func (box *inbox) until(what string, condition func() bool) {
 	}
 }
 
-func (box *inbox) await(body string) arrival {
-	box.until(body, func() bool { return len(box.of(body)) > 0 })
-	return box.of(body)[0]
+func (box *inbox) hasAll(bodies []string) bool {
+	return !slices.ContainsFunc(bodies, func(body string) bool { return len(box.of(body)) == 0 })
 }
 
-func (box *inbox) awaitCount(count int) []string {
-	box.until(fmt.Sprint(count, " messages"), func() bool { return len(box.all()) >= count })
-	return box.bodies()
+func (box *inbox) await(body string) arrival {
+	return box.awaitWhere(body, "at all", func(arrival) bool { return true })
+}
+
+// awaitWhere waits for a certain arrival of a body. how describes it.
+func (box *inbox) awaitWhere(body, how string, wanted func(arrival) bool) arrival {
+	box.until(body+" "+how, func() bool { return slices.ContainsFunc(box.of(body), wanted) })
+	arrivals := box.of(body)
+	return arrivals[slices.IndexFunc(arrivals, wanted)]
+}
+
+func (box *inbox) awaitRetry(body string, retries int) arrival {
+	return box.awaitWhere(body, fmt.Sprint("with ", retries, " retries"), func(one arrival) bool { return one.retries == retries })
+}
+
+// awaitAsMany waits for as many messages as expected, and returns those that came.
+func (box *inbox) awaitAsMany(expected []string) (seen []string) {
+	box.until(fmt.Sprint(len(expected), " messages"), func() bool {
+		seen = withoutRepeats(box.stage, expected, box.bodies())
+		return len(seen) >= len(expected)
+	})
+	return seen
 }
 
 // expectAll expects exactly these bodies, in any order.
 func (box *inbox) expectAll(bodies ...string) {
-	seen := box.awaitCount(len(bodies))
+	seen := box.awaitAsMany(bodies)
 	same("the messages", slices.Sorted(slices.Values(bodies)), slices.Sorted(slices.Values(seen)))
 }
 
 // expectInOrder is for topics with one queue. There, the last message proves that nothing else was stored before it.
 func (box *inbox) expectInOrder(bodies ...string) {
-	same("the messages", bodies, box.awaitCount(len(bodies)))
+	same("the messages", bodies, box.awaitAsMany(bodies))
 }

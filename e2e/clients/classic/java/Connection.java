@@ -5,27 +5,28 @@ import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.remoting.RPCHook;
 
-/** How a client reaches the brokers. Without credentials, the key is empty. The timeout is in milliseconds. */
-record Connection(String address, String key, String secret, boolean tls, int timeout) {
+/**
+ * How a client reaches the brokers. Without credentials, the key is empty. Times are in milliseconds. The interval is
+ * for heartbeats, routes and rebalancing: the defaults mean long waits, but short times keep the brokers busy.
+ */
+record Connection(String address, String key, String secret, boolean tls, int timeout, int interval) {
     /** The default of the library. It decides what clients see of a failover. */
-    private static final int TIMEOUT = 3_000;
-    /** Scenarios start all at once in a cold process, and a repeated send would be a second message. */
-    private static final int SCENARIO_TIMEOUT = 30_000;
+    private static final double TIMEOUT_SECONDS = 3;
     private static final AtomicLong CLIENTS = new AtomicLong();
 
     /** Scenarios get no credentials, because only one of them runs against the broker that has users. */
     static Connection of(Arguments arguments) {
         String address = arguments.text("endpoints", "");
+        int timeout = (int) (1_000 * arguments.number("request-timeout", TIMEOUT_SECONDS));
         if (arguments.command.equals("scenario")) {
-            return new Connection(address, "", "", arguments.has("tls"), SCENARIO_TIMEOUT);
+            return new Connection(address, "", "", arguments.has("tls"), timeout, 5_000);
         }
         return new Connection(address, arguments.text("access-key", ""), arguments.text("secret-key", ""),
-            arguments.has("tls"), TIMEOUT);
+            arguments.has("tls"), timeout, 10_000);
     }
 
-    /** For heartbeats, routes and rebalancing. The defaults mean long waits, but short times keep the brokers busy. */
-    int interval() {
-        return timeout == SCENARIO_TIMEOUT ? 5_000 : 10_000;
+    Connection withTls() {
+        return new Connection(address, key, secret, true, timeout, interval);
     }
 
     RPCHook signer() {
@@ -38,8 +39,8 @@ record Connection(String address, String key, String secret, boolean tls, int ti
         client.setUseTLS(tls);
         client.setInstanceName(ProcessHandle.current().pid() + "-" + CLIENTS.incrementAndGet());
         client.setMqClientApiTimeout(timeout);
-        client.setHeartbeatBrokerInterval(interval());
-        client.setPollNameServerInterval(interval());
+        client.setHeartbeatBrokerInterval(interval);
+        client.setPollNameServerInterval(interval);
         if (client instanceof DefaultMQProducer producer) {
             producer.setSendMsgTimeout(timeout);
             producer.getDefaultMQProducerImpl().registerSendMessageHook(new Tries());

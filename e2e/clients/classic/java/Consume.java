@@ -5,12 +5,15 @@ import java.nio.file.Path;
 import java.util.Collections;
 import java.util.Map;
 import java.util.WeakHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.common.message.MessageConst;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** Receives messages with a push or pull consumer, and writes the history. */
 final class Consume {
     private static final long RETRY_DELAY = 1_000;
+    /** The most nanoseconds that one wait adds to the idle time. While the machine is frozen, no message can come. */
+    private static final long MAX_IDLE_STEP = 500_000_000;
 
     private final Arguments arguments;
     private final Stop stop;
@@ -19,7 +22,8 @@ final class Consume {
     private final Subscription subscription;
     /** By message object. If it cannot send a message back, the library makes that object look like a retry. */
     private final Map<MessageExt, String> queues = Collections.synchronizedMap(new WeakHashMap<>());
-    private volatile long lastMessage;
+    /** Set by each message. */
+    private final AtomicBoolean busy = new AtomicBoolean();
 
     Consume(Arguments arguments, Stop stop) throws IOException {
         this.arguments = arguments;
@@ -48,13 +52,15 @@ final class Consume {
         Connection connection = Connection.of(arguments);
         Closeable consumer = Starting.retry(arguments.startTimeout(), () -> arguments.text("kind", "").equals("push")
             ? library.listen(connection, subscription, this::work) : library.pull(connection, subscription));
-        lastMessage = System.nanoTime();
-        while (!stop.isRequested() && !isIdle()) {
+        long idle = 0;
+        while (!stop.isRequested() && idle < arguments.number("until-idle", Double.POSITIVE_INFINITY) * 1e9) {
+            long began = System.nanoTime();
             if (consumer instanceof Library.Poller poller) {
                 poller.poll().get().forEach(this::work);
             } else {
                 stop.awaitRequest(Library.Poller.WAIT);
             }
+            idle = isIdle() ? idle + Math.min(System.nanoTime() - began, MAX_IDLE_STEP) : 0;
         }
         history.end(stop.isRequested() ? "signal" : "idle", progress.counts());
         progress.finish();
@@ -62,14 +68,12 @@ final class Consume {
     }
 
     private boolean isIdle() {
-        if (arguments.has("idle-after") && !Files.exists(Path.of(arguments.text("idle-after", "")))) {
-            lastMessage = System.nanoTime();
-        }
-        return System.nanoTime() - lastMessage >= arguments.number("until-idle", Double.POSITIVE_INFINITY) * 1e9;
+        return !busy.getAndSet(false)
+            && (!arguments.has("idle-after") || Files.exists(Path.of(arguments.text("idle-after", ""))));
     }
 
     private boolean work(MessageExt message) {
-        lastMessage = System.nanoTime();
+        busy.set(true);
         String id = Produce.idIn(Stage.text(message));
         int attempt = message.getReconsumeTimes() + 1;
         Json which = new Json().put("id", id).put("message_id", message.getMsgId())

@@ -1,11 +1,15 @@
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Predicate;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** The messages that a consumer got, in the order of their arrival. */
 final class Inbox {
     /** The retries are copied, because an orderly consumer counts them in the message itself. */
     record Arrival(MessageExt message, String body, int retries, long wall) {
+        boolean isAt(int queue, long offset) {
+            return message.getQueueId() == queue && message.getQueueOffset() == offset;
+        }
     }
 
     private final Stage stage;
@@ -30,23 +34,34 @@ final class Inbox {
     }
 
     Arrival await(String body) throws Exception {
-        stage.until(() -> "%.40s, seen %.300s".formatted(body, bodies()), () -> !of(body).isEmpty());
-        return of(body).get(0);
+        return await(body, "at all", arrival -> true);
     }
 
-    void await(int count) throws Exception {
-        stage.until(() -> "%d messages, seen %.300s".formatted(count, bodies()), () -> arrivals.size() >= count);
+    /** Waits for a certain arrival of a body. `how` describes it. */
+    Arrival await(String body, String how, Predicate<Arrival> wanted) throws Exception {
+        stage.until(() -> "%.40s %s, seen %.300s".formatted(body, how, bodies()),
+            () -> of(body).stream().anyMatch(wanted));
+        return of(body).stream().filter(wanted).findFirst().orElseThrow();
+    }
+
+    Arrival awaitRetry(String body, int retries) throws Exception {
+        return await(body, "with " + retries + " retries", arrival -> arrival.retries == retries);
+    }
+
+    /** Waits for as many messages as expected, and returns those that came. */
+    List<String> await(List<String> expected) throws Exception {
+        stage.until(() -> "%d messages, seen %.300s".formatted(expected.size(), bodies()),
+            () -> stage.withoutRepeats(expected, bodies()).size() >= expected.size());
+        return stage.withoutRepeats(expected, bodies());
     }
 
     /** Expects exactly these bodies, in any order. */
     void expectAll(List<String> expected) throws Exception {
-        await(expected.size());
-        Stage.same("the messages", expected.stream().sorted().toList(), bodies().stream().sorted().toList());
+        Stage.same("the messages", expected.stream().sorted().toList(), await(expected).stream().sorted().toList());
     }
 
     /** In a topic with one queue, the last message proves that nothing else was stored before it. */
     void expectInOrder(String... expected) throws Exception {
-        await(expected.length);
-        Stage.same("the messages", List.of(expected), bodies());
+        Stage.same("the messages", List.of(expected), await(List.of(expected)));
     }
 }

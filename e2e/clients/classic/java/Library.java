@@ -5,6 +5,7 @@ import java.util.function.Predicate;
 import java.util.function.Supplier;
 import java.util.function.UnaryOperator;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -32,6 +33,8 @@ interface Library {
     void addScenes(Map<String, Scenario.Scene> scenes);
 
     interface Sender extends Closeable {
+        DefaultMQProducer producer();
+
         SendResult send(Message message) throws Exception;
 
         SendResult sendBatch(List<Message> messages) throws Exception;

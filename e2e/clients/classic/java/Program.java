@@ -22,6 +22,10 @@ final class Program {
             Connection connection = Connection.of(parts.get(0));
             System.setProperty("rocketmq.client.rebalance.waitInterval", String.valueOf(connection.interval()));
             System.setProperty("rocketmq.client.rebalance.lockInterval", String.valueOf(connection.interval()));
+            if (parts.get(0).has("request-timeout")) {
+                // Some timeouts are fixed. They would close the connection, and so end all its other requests.
+                System.setProperty("com.rocketmq.remoting.client.closeSocketIfTimeout", "false");
+            }
             loadClasses(connection);
             Library library = start.apply(connection);
             Stop stop = new Stop();

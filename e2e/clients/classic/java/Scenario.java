@@ -28,6 +28,7 @@ final class Scenario {
         ConsumingScenes.add(scenes);
         SelectingScenes.add(scenes);
         library.addScenes(scenes);
+        Freezes.watch();
         return Program.allAtOnce(arguments.names,
             name -> play(name, scenes.get(name), new Stage(library, arguments, name)));
     }

@@ -36,7 +36,9 @@ final class SelectingScenes {
         stage.listen(stage.subscription.withSql("price > 1 AND TAGS <> 'red'"))
             .expectInOrder("blue2", "green4", "blue5");
         Subscription invalid = Subscription.of(stage.name, stage.name + "-invalid").withSql("price >");
-        Stage.refused("an invalid expression", Problem.SUBSCRIPTION_PARSE_FAILED, () -> stage.listen(invalid));
+        // If the route lookup times out, the consumer starts without asking the broker about its expression.
+        stage.run(() ->
+            stage.refused("an invalid expression", Problem.SUBSCRIPTION_PARSE_FAILED, () -> stage.listen(invalid)));
     }
 
     private static void access(Stage stage) throws Exception {
@@ -44,25 +46,25 @@ final class SelectingScenes {
         String secret = stage.arguments.text("secret-key", "");
         Connection right = as(stage, key, secret);
         for (Connection wrong : List.of(as(stage, key, "wrong"), as(stage, "nobody", secret), as(stage, "", ""))) {
-            Library.Sender sender = stage.library.sender(wrong, stage.name, null);
-            Stage.refused("a send with " + wrong, Problem.NO_PERMISSION, () -> sender.send(stage.message("wrong")));
+            Library.Sender sender = stage.sender(wrong, stage.name, null);
+            stage.refused("a send with " + wrong, Problem.NO_PERMISSION, () -> sender.send(stage.message("wrong")));
         }
-        Library.Sender sender = stage.library.sender(right, stage.name, null);
+        Library.Sender sender = stage.sender(right, stage.name, null);
         Message foreign = stage.message("foreign");
         foreign.setTopic(stage.name + "-foreign");
-        Stage.refused("a send to a topic of another user", Problem.NO_PERMISSION, () -> sender.send(foreign));
-        Stage.stored(sender.send(stage.message("right")));
+        stage.refused("a send to a topic of another user", Problem.NO_PERMISSION, () -> sender.send(foreign));
+        sender.send(stage.message("right"));
         // The first attempt fails, because the right to the group must cover its retry topic.
         Inbox inbox = new Inbox(stage);
         stage.library.listen(right, stage.subscription,
             message -> inbox.add(message) && message.getReconsumeTimes() > 0);
         inbox.expectInOrder("right", "right");
         Stage.same("the first topic of the retry", stage.name,
-            inbox.of("right").get(1).message().getProperty(MessageConst.PROPERTY_RETRY_TOPIC));
+            inbox.awaitRetry("right", 1).message().getProperty(MessageConst.PROPERTY_RETRY_TOPIC));
     }
 
     private static Connection as(Stage stage, String key, String secret) {
         return new Connection(stage.arguments.text("access-endpoints", ""), key, secret, false,
-            stage.connection.timeout());
+            stage.connection.timeout(), stage.connection.interval());
     }
 }

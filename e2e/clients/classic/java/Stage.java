@@ -1,4 +1,5 @@
 import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Callable;
@@ -7,6 +8,7 @@ import java.util.concurrent.TimeoutException;
 import java.util.function.Predicate;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
@@ -18,7 +20,9 @@ final class Stage {
     static final int QUEUES = 4;
     /** Times are rounded to milliseconds, here and in the broker. */
     static final long CLOCK_TOLERANCE = 2;
-    private static final long LIMIT = TimeUnit.SECONDS.toNanos(70);
+    /** Milliseconds for replies and admin calls, whose defaults no scenario is about. */
+    static final int LONG_TIMEOUT = 30_000;
+    private static final long LIMIT = TimeUnit.SECONDS.toNanos(120);
     private static final long POLL_INTERVAL = 50;
 
     final Library library;
@@ -29,6 +33,12 @@ final class Stage {
     final Subscription subscription;
     final Json result = new Json().put("outcome", "ok");
     private final long deadline = System.nanoTime() + LIMIT;
+    private volatile boolean hasRepeated;
+
+    /** A request without a result. */
+    interface Request {
+        void make() throws Exception;
+    }
 
     Stage(Library library, Arguments arguments, String scenario) {
         this.library = library;
@@ -39,7 +49,22 @@ final class Stage {
     }
 
     Library.Sender sender() throws Exception {
-        return library.sender(connection, name, null);
+        return sender(connection, name, null);
+    }
+
+    Library.Sender sender(Connection through, String group, Library.Decisions decisions) throws Exception {
+        Library.Sender sender = library.sender(through, group, decisions);
+        awaitRoute(sender.producer());
+        return new RepeatingSender(this, sender);
+    }
+
+    /** A send waits only 3 s for another thread's route lookup. Then it assumes the queues of a new topic. */
+    void awaitRoute(DefaultMQProducer producer) throws Exception {
+        var inner = producer.getDefaultMQProducerImpl();
+        until(() -> "the route", () -> {
+            run(() -> inner.getMqClientFactory().updateTopicRouteInfoFromNameServer(name));
+            return inner.getTopicPublishInfoTable().containsKey(name);
+        });
     }
 
     Inbox listen(Subscription wanted) throws Exception {
@@ -66,6 +91,68 @@ final class Stage {
         }
     }
 
+    /** Whether a request may have timed out. Only then may a message come more often than it was sent. */
+    boolean isDisturbed() {
+        return Freezes.count() > 0 || hasRepeated;
+    }
+
+    /** Makes a request, and repeats it as long as it fails so late that a timeout may be the cause. */
+    <T> T call(Callable<T> request) throws Exception {
+        for (boolean isRepeat = false; ; isRepeat = true) {
+            long began = System.nanoTime();
+            // Forgets the tries of earlier requests.
+            Tries.take();
+            try {
+                T answer = request.call();
+                if (isRepeat || Tries.take() > 1) {
+                    hasRepeated = true;
+                }
+                return answer;
+            } catch (Exception error) {
+                if (System.nanoTime() - began < Freezes.SHORTEST_TIMEOUT || System.nanoTime() > deadline) {
+                    throw error;
+                }
+            }
+        }
+    }
+
+    /** As {@link #call}. */
+    void run(Request request) throws Exception {
+        call(() -> {
+            request.make();
+            return null;
+        });
+    }
+
+    /** Waits for the effect of a request that gets no answer. A freeze may lose the request, so it is repeated then. */
+    void unconfirmed(Request request, Supplier<String> what, Callable<Boolean> effect) throws Exception {
+        do {
+            int freezes = Freezes.count();
+            run(request);
+            until(what, () -> effect.call() || Freezes.count() > freezes);
+        } while (!effect.call());
+    }
+
+    /** Leaves out what a disturbed scenario has seen more often than expected. Keeps everything else. */
+    <T> List<T> withoutRepeats(List<T> expected, List<T> seen) {
+        if (!isDisturbed()) {
+            return seen;
+        }
+        List<T> open = new ArrayList<>(expected);
+        List<T> kept = new ArrayList<>();
+        for (T item : seen) {
+            if (open.remove(item) || !expected.contains(item)) {
+                kept.add(item);
+            }
+        }
+        return kept;
+    }
+
+    /** As {@link #same}, but a disturbed scenario may have seen repeats. */
+    <T> void sameSequence(String what, List<T> expected, List<T> seen) {
+        same(what, expected, withoutRepeats(expected, seen));
+    }
+
     static String text(Message message) {
         return new String(message.getBody(), StandardCharsets.UTF_8);
     }
@@ -89,9 +176,9 @@ final class Stage {
         expect(Objects.equals(expected, seen), "%s: expected %.300s, seen %.300s".formatted(what, expected, seen));
     }
 
-    static void refused(String what, int code, Callable<?> call) {
+    void refused(String what, int code, Request request) {
         try {
-            call.call();
+            run(request);
         } catch (Exception error) {
             Problem problem = Problem.of(error);
             expect(problem.codes().contains(code), what + ": expected code " + code + ", seen " + problem.text());

@@ -11,8 +11,6 @@ import org.apache.rocketmq.common.message.Message;
 final class WaitingScenes {
     /** The property behind `setDeliverTimeMs`, which 4.9 does not have. */
     static final String DELIVER_AT = "TIMER_DELIVER_MS";
-    /** Less than the step from one of the delay levels here to the next. */
-    private static final long MAX_LATE = 3_900;
 
     private WaitingScenes() {
     }
@@ -41,7 +39,7 @@ final class WaitingScenes {
             Message message = stage.message("level" + level.getKey());
             message.setDelayTimeLevel(level.getKey());
             long earliest = System.currentTimeMillis() + level.getValue();
-            Stage.stored(sender.send(message));
+            sender.send(message);
             long latest = System.currentTimeMillis() + level.getValue();
             late = Math.max(late, lateness(inbox.await(Stage.text(message)), earliest, latest));
         }
@@ -55,38 +53,47 @@ final class WaitingScenes {
         long due = System.currentTimeMillis() + 4_321;
         Message message = stage.message("timed");
         message.getProperties().put(DELIVER_AT, Long.toString(due));
-        Stage.stored(sender.send(message));
+        sender.send(message);
         stage.result.put("late_ms", lateness(inbox.await("timed"), due, due));
     }
 
-    /** The message was due between the two times. */
+    /** The message was due between the two times. Returns how late it was at least. */
     private static long lateness(Inbox.Arrival arrival, long earliest, long latest) {
-        long late = arrival.wall() - earliest;
-        Stage.expect(late >= -Stage.CLOCK_TOLERANCE, arrival.body() + " came " + -late + " ms early");
-        Stage.expect(arrival.wall() <= latest + MAX_LATE, arrival.body() + " came " + late + " ms late");
-        return Math.max(0, late);
+        long early = earliest - arrival.wall();
+        Stage.expect(early <= Stage.CLOCK_TOLERANCE, arrival.body() + " came " + early + " ms early");
+        return Math.max(0, arrival.wall() - latest);
     }
 
-    /** A message that is sent during the local transaction overtakes the half message. Checks decide nothing here. */
+    /**
+     * A message that is sent during the local transaction overtakes the half message. Checks decide nothing here,
+     * unless the commit may have been lost: it gets no answer.
+     */
     private static void commit(Stage stage) throws Exception {
-        Library.Sender other = stage.library.sender(stage.connection, stage.name + "-other", null);
+        Library.Sender other = stage.sender(stage.connection, stage.name + "-other", null);
         FutureTask<SendResult> during = new FutureTask<>(() -> other.send(stage.message("during")));
-        Library.Sender sender = stage.library.sender(stage.connection, stage.name, (body, asked) -> {
+        Library.Sender sender = stage.sender(stage.connection, stage.name, (body, asked) -> {
+            if (asked) {
+                boolean mayBeLost = during.isDone() && stage.isDisturbed();
+                return mayBeLost ? LocalTransactionState.COMMIT_MESSAGE : LocalTransactionState.UNKNOW;
+            }
             during.run();
-            return asked ? LocalTransactionState.UNKNOW : LocalTransactionState.COMMIT_MESSAGE;
+            return LocalTransactionState.COMMIT_MESSAGE;
         });
-        Stage.stored(sender.sendInTransaction(stage.message("half")));
+        sender.sendInTransaction(stage.message("half"));
         during.get();
         stage.listen(stage.subscription).expectInOrder("during", "half");
     }
 
-    /** Every check commits. So if the broker had missed the rollback, that message would come first. */
+    /**
+     * Checks commit. So if the broker had missed the rollback, that message would come first. But in a disturbed
+     * scenario, the rollback may have been lost or late, and a check must repeat it.
+     */
     private static void rollback(Stage stage) throws Exception {
         sendDroppedAndKept(stage, (body, asked) -> {
-            if (asked) {
-                return LocalTransactionState.COMMIT_MESSAGE;
+            if (body.equals("dropped") && (!asked || stage.isDisturbed())) {
+                return LocalTransactionState.ROLLBACK_MESSAGE;
             }
-            return body.equals("dropped") ? LocalTransactionState.ROLLBACK_MESSAGE : LocalTransactionState.UNKNOW;
+            return asked ? LocalTransactionState.COMMIT_MESSAGE : LocalTransactionState.UNKNOW;
         });
     }
 
@@ -103,10 +110,10 @@ final class WaitingScenes {
     }
 
     private static void sendDroppedAndKept(Stage stage, Library.Decisions decisions) throws Exception {
-        Library.Sender sender = stage.library.sender(stage.connection, stage.name, decisions);
+        Library.Sender sender = stage.sender(stage.connection, stage.name, decisions);
         Inbox inbox = ready(stage, sender);
-        Stage.stored(sender.sendInTransaction(stage.message("dropped")));
-        Stage.stored(sender.sendInTransaction(stage.message("kept")));
+        sender.sendInTransaction(stage.message("dropped"));
+        sender.sendInTransaction(stage.message("kept"));
         inbox.await("kept");
         sender.send(stage.message("end"));
         inbox.expectInOrder("ready", "kept", "end");

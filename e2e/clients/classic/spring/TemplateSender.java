@@ -1,6 +1,7 @@
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
@@ -10,6 +11,11 @@ import org.springframework.messaging.support.MessageBuilder;
 
 /** Sends the messages of the scenarios as Spring messages through a RocketMQTemplate. */
 record TemplateSender(RocketMQTemplate template) implements Library.Sender {
+    @Override
+    public DefaultMQProducer producer() {
+        return template.getProducer();
+    }
+
     @Override
     public SendResult send(Message message) {
         String due = message.getProperty(WaitingScenes.DELIVER_AT);

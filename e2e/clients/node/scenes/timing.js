@@ -3,15 +3,15 @@
 
 const { Failed, expect, text } = require('../stage');
 
-// A delayed message may be this late on a busy machine, but never early.
-const LATE_MS = 3000;
+// In seconds. The recall must come before the delivery time, even if the machine freezes in between.
+const RECALL_DELAY = 12;
 
 /** A whole second, because some libraries support nothing finer. */
 function inSeconds(seconds) {
   return new Date((Math.floor(Date.now() / 1000) + 1 + seconds) * 1000);
 }
 
-/** Delayed messages are never early, and not much too late. */
+/** Delayed messages are never early. The harness judges how late they are. */
 async function delay(stage) {
   const consumer = await stage.consumer();
   const producer = await stage.producer();
@@ -23,8 +23,8 @@ async function delay(stage) {
   for await (const message of stage.deliveries(consumer, () => `more than ${late.length} messages`)) {
     const body = text(message);
     const after = Date.now() - due.get(body).getTime();
-    if (after < 0 || after > LATE_MS) {
-      throw new Failed(`${body} came ${after} ms after its time`);
+    if (after < 0) {
+      throw new Failed(`${body} came ${-after} ms before its time`);
     }
     late.push(after);
     expect(`delivery time of ${body}`, message.deliveryTimestamp.getTime(), due.get(body).getTime());
@@ -40,8 +40,8 @@ async function delay(stage) {
 async function recall(stage) {
   const consumer = await stage.consumer();
   const producer = await stage.producer();
-  const takenBack = await producer.send(stage.message('recalled', { deliveryTimestamp: inSeconds(2) }));
-  const kept = await producer.send(stage.message('kept', { deliveryTimestamp: inSeconds(3) }));
+  const takenBack = await producer.send(stage.message('recalled', { deliveryTimestamp: inSeconds(RECALL_DELAY) }));
+  const kept = await producer.send(stage.message('kept', { deliveryTimestamp: inSeconds(RECALL_DELAY + 1) }));
   const { messageId } = await producer.recallMessage(stage.topic, takenBack.recallHandle);
   expect('message id of the recalled message', messageId, takenBack.messageId);
   await stage.collect(consumer, ['kept']);

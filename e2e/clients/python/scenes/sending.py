@@ -1,6 +1,6 @@
 """Sending."""
 
-from stage import INVISIBLE, Failed, Unsupported, expect, text
+from stage import Unsupported, expect, text
 
 
 def normal(stage):
@@ -29,7 +29,7 @@ def asynchronous(stage):
     producer = stage.producer()
     bodies = [f"async-{number}" for number in range(32)]
     futures = [producer.send_async(stage.message(body)) for body in bodies]
-    ids = {future.result(timeout=10).message_id for future in futures}
+    ids = {future.result().message_id for future in futures}
     expect("number of message ids", len(ids), len(bodies))
     stage.collect(consumer, bodies)
 

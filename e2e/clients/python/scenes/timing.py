@@ -4,8 +4,8 @@ import time
 
 from stage import Failed, expect, text
 
-# A delayed message may be this late on a busy machine, in milliseconds, but never early.
-LATE = 3000
+# In seconds. The recall must come before the delivery time, even if the machine freezes in between.
+RECALL_DELAY = 12
 
 
 def in_seconds(seconds):
@@ -14,7 +14,7 @@ def in_seconds(seconds):
 
 
 def delay(stage):
-    """Delayed messages are never early, and not much too late."""
+    """Delayed messages are never early. The harness judges how late they are."""
     consumer = stage.consumer()
     producer = stage.producer()
     due = {f"delay-{number}": in_seconds(number) for number in (3, 1, 2)}
@@ -24,8 +24,8 @@ def delay(stage):
     for message in stage.deliveries(consumer, lambda: f"more than {late}"):
         body = text(message)
         late[body] = round((time.time() - due[body]) * 1000)
-        if not 0 <= late[body] <= LATE:
-            raise Failed(f"{body} came {late[body]} ms after its time")
+        if late[body] < 0:
+            raise Failed(f"{body} came {-late[body]} ms before its time")
         expect(f"delivery time of {body}", message.delivery_timestamp, due[body] * 1000)
         consumer.ack(message)
         if len(late) == len(due):
@@ -36,8 +36,8 @@ def recall(stage):
     """A recalled message never arrives, and a delivered message cannot be recalled."""
     consumer = stage.consumer()
     producer = stage.producer()
-    taken_back = producer.send(stage.message("recalled", delivery_timestamp=in_seconds(2)))
-    kept = producer.send(stage.message("kept", delivery_timestamp=in_seconds(3)))
+    taken_back = producer.send(stage.message("recalled", delivery_timestamp=in_seconds(RECALL_DELAY)))
+    kept = producer.send(stage.message("kept", delivery_timestamp=in_seconds(RECALL_DELAY + 1)))
     recalled = producer.recall_message(stage.topic, taken_back.recall_handle)
     expect("message id of the recalled message", recalled, taken_back.message_id)
     stage.collect(consumer, ["kept"])

@@ -25,6 +25,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("group", ""),
     ("name", ""),
     ("start-timeout", "30"),
+    ("request-timeout", "0"),
     ("access-endpoints", ""),
     ("access-key", ""),
     ("secret-key", ""),
@@ -66,6 +67,8 @@ pub(crate) struct Arguments {
     /// The name of this client in histories. It must be unique.
     pub(crate) name: String,
     pub(crate) start_timeout: Duration,
+    /// With zero, the library keeps its default.
+    pub(crate) request_timeout: Duration,
     pub(crate) access_endpoints: String,
     pub(crate) access_key: String,
     pub(crate) secret_key: String,
@@ -195,6 +198,7 @@ impl Words {
             group: self.text("group"),
             name: self.text("name"),
             start_timeout: self.seconds("start-timeout")?,
+            request_timeout: self.seconds("request-timeout")?,
             access_endpoints: self.text("access-endpoints"),
             access_key: self.text("access-key"),
             secret_key: self.text("secret-key"),

@@ -58,13 +58,15 @@ const CERTAIN_REFUSALS: [&str; 29] = [
 ];
 
 /// The broker and the credentials of a client.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Account {
     pub(crate) endpoints: String,
     pub(crate) access_key: String,
     pub(crate) secret_key: String,
     /// Time limit of a long poll.
     pub(crate) wait: Duration,
+    /// With zero, the library keeps its default.
+    pub(crate) request_timeout: Duration,
 }
 
 impl Account {
@@ -72,6 +74,9 @@ impl Account {
         let mut options = ClientOption::default();
         options.set_access_url(&self.endpoints);
         options.set_long_polling_timeout(self.wait);
+        if !self.request_timeout.is_zero() {
+            options.set_timeout(self.request_timeout);
+        }
         if !self.access_key.is_empty() {
             options.set_access_key(&self.access_key);
             options.set_secret_key(&self.secret_key);
@@ -152,6 +157,7 @@ impl Arguments {
             access_key: self.access_key.clone(),
             secret_key: self.secret_key.clone(),
             wait: self.wait,
+            request_timeout: self.request_timeout,
         }
     }
 

@@ -15,12 +15,13 @@ use crate::arguments::Arguments;
 use crate::history::Fields;
 use crate::library::{Account, code};
 
-/// Time limit for one scenario. It is longer than in other languages, where a failed message comes again after a
-/// second. Here it comes again after the shortest visibility timeout, and a dead letter needs three of them.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(38);
+/// A scenario gives up after this time.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// The shortest visibility timeout that brokers accept.
 pub(crate) const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
-const LONG_POLL: Duration = Duration::from_secs(5);
+/// The library also uses this as the deadline of a receive. Brokers end a poll after 20 s, which leaves the response
+/// enough time.
+const LONG_POLL: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a scenario did not pass.
@@ -101,7 +102,7 @@ impl Stage {
 
     /// The broker without authentication.
     fn account(&self) -> Account {
-        Account { endpoints: self.arguments.endpoints.clone(), wait: LONG_POLL, ..Account::default() }
+        Account { endpoints: self.arguments.endpoints.clone(), ..self.account_of("", "") }
     }
 
     /// A user of the broker with authentication.
@@ -111,6 +112,7 @@ impl Stage {
             access_key: access_key.to_owned(),
             secret_key: secret_key.to_owned(),
             wait: LONG_POLL,
+            request_timeout: self.arguments.request_timeout,
         }
     }
 
@@ -203,7 +205,7 @@ impl Stage {
         let mut got = BTreeMap::new();
         while !missing.is_empty() {
             self.still(format!("{missing:?}"))?;
-            for message in consumer.receive(32).await? {
+            for message in consumer.receive_for(32, TIMEOUT).await? {
                 let body = text(&message);
                 if !missing.remove(body.as_str()) {
                     let again = got.contains_key(&body);
@@ -220,8 +222,12 @@ impl Stage {
 }
 
 impl Consumer {
-    /// The messages of one receive call.
+    /// The messages of one receive call. Without an acknowledgement, they come again as soon as possible.
     pub(crate) async fn receive(&self, batch: i32) -> Result<Vec<MessageView>, ClientError> {
-        self.library.receive_with(&self.topic, &self.expression, batch, VISIBILITY_TIMEOUT).await
+        self.receive_for(batch, VISIBILITY_TIMEOUT).await
+    }
+
+    async fn receive_for(&self, batch: i32, invisible: Duration) -> Result<Vec<MessageView>, ClientError> {
+        self.library.receive_with(&self.topic, &self.expression, batch, invisible).await
     }
 }

@@ -1,14 +1,13 @@
 //! The names and command lines of the producers and consumers in the test that kills the leader.
 
 use std::path::Path;
-use std::time::Duration;
 
+use mainstay_checker::timing;
+
+use crate::HANG_LIMIT;
 use crate::classic::is_classic;
 use crate::worker::Part;
 use crate::workloads::Workload;
-
-/// It is long, because all programs start at the same time.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn producer(topic: &str) -> String {
     format!("{topic}-producer")
@@ -38,8 +37,13 @@ pub(crate) struct User {
 
 impl User {
     pub(crate) fn producer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
-        // A classic message costs a pull and a commit as well, and its send times out after 3 s on a busy machine.
-        let rate = if is_classic(&self.name) { "1" } else { "2" };
+        let rate = match is_classic(&self.name) {
+            // A pause is measured from one send to the next.
+            _ if timing::is_measured() && workload.shows_pauses() => "20",
+            // A classic message costs a pull and a commit as well, and its send times out after 3 s on a busy machine.
+            true => "1",
+            false => "2",
+        };
         let own = ["produce", "--rate", rate, "--in-flight", "4"];
         let options = [&own, &workload.produce_in(&self.name)[..]].concat();
         self.part(producer(topic), endpoint, topic, &options)
@@ -59,19 +63,17 @@ impl User {
         )
     }
 
-    /// A consumer of the group's dead-letter queue. It must end after the group, because only then the checker looks
-    /// for missing dead letters.
+    /// A consumer of the group's dead-letter queue.
     pub(crate) fn reader(&self, endpoint: &str, topic: &str) -> Part {
         let group = format!("{topic}-reader");
         let own = ["--group", &group, "consume"];
         let dead = format!("%DLQ%{topic}");
-        let idle = if is_classic(&self.name) { "8" } else { "45" };
-        let arguments = [&own, &receiving(&self.name)[..], &["--until-idle", idle]].concat();
+        let arguments = [&own, &receiving(&self.name)[..], &["--until-idle", "1"]].concat();
         self.part(reader(topic), endpoint, &dead, &arguments)
     }
 
     fn part(&self, name: String, endpoint: &str, topic: &str, own: &[&str]) -> Part {
-        let start_timeout = START_TIMEOUT.as_secs().to_string();
+        let start_timeout = HANG_LIMIT.as_secs().to_string();
         let common = ["--endpoints", endpoint, "--topic", topic, "--start-timeout", &start_timeout];
         let user = ["--access-key", &self.name, "--secret-key", &self.secret];
         let arguments = common.iter().chain(&user).chain(own).map(|word| (*word).to_owned()).collect();
@@ -79,11 +81,10 @@ impl User {
     }
 }
 
-/// A consumer ends after 16 s without a message. This is longer than the visibility timeout, so messages in lost
-/// answers come again before.
-const RECEIVING: &str = "--batch 8 --invisible 10 --wait 5 --until-idle 16 --in-flight 4";
+/// The idle time of a consumer only begins when everything has arrived. It is for what must not come, so it is longer
+/// than the visibility timeout and a freeze of the machine together.
+const RECEIVING: &str = "--batch 8 --invisible 10 --wait 5 --until-idle 20 --in-flight 4";
 
-/// The idle time of a classic consumer only begins when everything has arrived. It is for what must not come.
 const CLASSIC_RECEIVING: &str = "--kind push --until-idle 3";
 
 fn receiving(language: &str) -> Vec<&'static str> {

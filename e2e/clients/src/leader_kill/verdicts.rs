@@ -1,68 +1,58 @@
-//! Turns the end of a run into a result for each client and workload, and prints them.
+//! Turns the end of a run into a result for each client and workload, and reports them.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use mainstay_checker::Moment;
+use mainstay_checker::timing;
 
-use super::{MIN_SENDS, Run};
-use crate::checks::check;
+use super::{MIN_SENDS, Run, test_name};
+use crate::checks::{Summary, Timeline, check};
 use crate::launcher::{Outcome, Verdict};
-use crate::workloads::Workload;
+use crate::report::Report;
 
 impl Run {
     pub(super) fn verdicts(
         self,
-        killed_at: Moment,
+        timeline: &Timeline,
         began: Instant,
+        report: &Report,
     ) -> BTreeMap<&'static str, BTreeMap<String, Verdict>> {
         let seconds = began.elapsed().as_secs_f64();
         let mut verdicts: BTreeMap<&str, BTreeMap<String, Verdict>> = BTreeMap::new();
+        let mut add = |language, workload: &str, outcome: Outcome, details: &str| {
+            report.add(&test_name(&format!("{language}/{workload}")), &outcome, details);
+            verdicts.entry(language).or_default().insert(workload.to_owned(), Verdict { outcome, seconds });
+        };
         for cell in self.cells {
             let client = &self.clients[cell.client];
-            let name = format!("test scenario {}/{}", client.language, cell.workload.scenario.name);
-            let files = cell.files(client);
-            let checked =
-                cell.problem.map_or_else(|| check(&cell.workload, &files, killed_at, MIN_SENDS), Err);
-            let outcome = match checked {
+            let (files, workload) = (cell.files(client), cell.workload);
+            match cell.problem.map_or_else(|| check(&workload, &files, timeline, MIN_SENDS), Err) {
                 Ok(summary) => {
-                    println!("{name} with the leader killed ... ok ({seconds:.0} s) {}", summary.text);
-                    Outcome::Ok(summary.figures)
+                    if workload.shows_pauses() {
+                        record_pauses(client.language, &summary);
+                    }
+                    add(client.language, workload.scenario.name, Outcome::Ok(summary.figures), &summary.text);
                 }
-                Err(error) => {
-                    println!("{name} with the leader killed ... FAILED ({seconds:.0} s)\n    {error:#}");
-                    Outcome::Failed { reason: format!("{error:#}") }
-                }
-            };
-            let workload = cell.workload.scenario.name.to_owned();
-            verdicts.entry(client.language).or_default().insert(workload, Verdict { outcome, seconds });
-        }
-        for client in self.clients {
-            let own = verdicts.entry(client.language).or_default();
-            if let Err(error) = client.end
-                && own.values().all(|verdict| matches!(verdict.outcome, Outcome::Ok(_)))
-            {
-                println!(
-                    "test scenario {} with the leader killed ... FAILED\n    {error:#}",
-                    client.language
-                );
-                let outcome = Outcome::Failed { reason: format!("{error:#}") };
-                own.values_mut().for_each(|verdict| verdict.outcome = outcome.clone());
+                Err(error) => add(client.language, workload.scenario.name, Outcome::failed(&error), ""),
             }
         }
         for (language, workload, reason) in self.unsupported {
-            let name = workload.scenario.name.to_owned();
-            verdicts.entry(language).or_default().insert(name, skipped(language, &workload, reason));
+            add(language, workload.scenario.name, Outcome::Unsupported { reason: reason.to_owned() }, "");
+        }
+        for client in self.clients {
+            if let Err(error) = client.end {
+                report.fail(&test_name(client.language), &error);
+            }
         }
         verdicts
     }
 }
 
-/// The result for a workload that the library does not support. Also prints it.
-fn skipped(language: &str, workload: &Workload, reason: &str) -> Verdict {
-    println!(
-        "test scenario {language}/{} with the leader killed ... skipped: {reason}",
-        workload.scenario.name
-    );
-    Verdict { outcome: Outcome::Unsupported { reason: reason.to_owned() }, seconds: 0.0 }
+/// The pauses have no bound of their own. `Step::RECOVERY` limits them.
+fn record_pauses(language: &str, summary: &Summary) {
+    for (event, pause) in [("undisturbed", summary.undisturbed), ("leader killed", summary.pause)] {
+        if let Some(pause) = pause {
+            timing::record(event, &format!("{language} producer"), pause, None);
+        }
+    }
 }

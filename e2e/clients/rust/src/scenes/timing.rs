@@ -9,10 +9,7 @@ use crate::history::fields;
 use crate::kinds::in_seconds;
 use crate::stage::{ScenarioError, ScenarioResult, Stage, expect, text};
 
-/// A delayed message may be this late on a busy machine, in milliseconds, but never early.
-const LATE_MS: i64 = 3000;
-
-/// Delayed messages are never early, and not much too late.
+/// Delayed messages are never early. The harness judges how late they are.
 pub(super) async fn delay(stage: &Stage) -> ScenarioResult {
     let consumer = stage.consumer().await?;
     let producer = stage.producer().await?;
@@ -31,8 +28,8 @@ pub(super) async fn delay(stage: &Stage) -> ScenarioResult {
                 return Err(ScenarioError::Failed(format!("{body} came although it should not")));
             };
             let after = now - due * 1000;
-            if !(0..=LATE_MS).contains(&after) {
-                return Err(ScenarioError::Failed(format!("{body} came {after} ms after its time")));
+            if after < 0 {
+                return Err(ScenarioError::Failed(format!("{body} came {} ms before its time", -after)));
             }
             expect(format!("delivery time of {body}"), message.delivery_timestamp(), Some(due))?;
             latest = latest.max(after);
