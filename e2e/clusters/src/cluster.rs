@@ -28,11 +28,19 @@ pub enum Provider {
 impl Provider {
     /// The provider in `MAINSTAY_PROVIDER`, if it is set. Otherwise `kind` if a Docker engine runs and has the node
     /// image, else `local`.
+    ///
+    /// # Errors
+    /// If this machine can have neither. The error says why.
     pub fn detect() -> Result<Self> {
+        crate::require_root()?;
+        ensure!(
+            command::succeeds(Command::new("unshare").args(["--net", "--mount", "true"])),
+            "this machine does not allow network and mount namespaces"
+        );
         match env::var("MAINSTAY_PROVIDER") {
             Ok(name) => name.parse(),
             Err(_) if KindCluster::is_available() => Ok(Self::Kind),
-            Err(_) => Ok(Self::Local),
+            Err(_) => crate::tools::require_local().map(|()| Self::Local),
         }
     }
 }
@@ -218,6 +226,7 @@ pub fn down(run_dir: &Path) -> Result<()> {
     // There is no record if the start was interrupted or the folder was deleted. The rest is then found by name.
     match Record::read(run_dir).map(|record| record.provider) {
         Ok(Provider::Kind) => KindCluster::remove(run_dir),
+        Err(_) if KindCluster::has_containers(run_dir)? => KindCluster::remove(run_dir),
         Ok(Provider::Local) | Err(_) => LocalCluster::remove(run_dir),
     }
 }

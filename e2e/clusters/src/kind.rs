@@ -1,7 +1,6 @@
 //! A cluster of containers, managed by the `kind` program. Needs a Docker engine.
 //!
-//! This provider was never run, because no Docker engine was available during development. [`Cluster::client_command`]
-//! needs Linux and root with this provider, too.
+//! [`Cluster::client_command`] needs Linux and root with this provider, too.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -10,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use sha2::{Digest, Sha256};
 
 use crate::client;
 use crate::cluster::{Cluster, Options, Provider, Record};
@@ -23,13 +23,15 @@ use crate::tools::{self, ClientTools};
 const NODE_IMAGE: &str =
     "kindest/node:v1.34.0@sha256:7416a61b42b1662ca6ca89f02028ac133a309a2a30ba309614e8ec94d976dc5a";
 /// Lost nodes become not ready as soon as in a local cluster, and names are not looked up in this machine's domains.
+/// With leader election, scheduler and controller manager would exit whenever the API server is slow or stopped.
 const CONFIGURATION: &str = r#"kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
 networking: {dnsSearch: []}
 kubeadmConfigPatches:
 - |
   kind: ClusterConfiguration
-  controllerManager: {extraArgs: {node-monitor-grace-period: 16s, node-monitor-period: 2s}}
+  controllerManager: {extraArgs: {node-monitor-grace-period: 16s, node-monitor-period: 2s, leader-elect: "false"}}
+  scheduler: {extraArgs: {leader-elect: "false"}}
   etcd: {local: {extraArgs: {unsafe-no-fsync: "true"}}}
 - |
   kind: KubeletConfiguration
@@ -40,6 +42,25 @@ nodes:
 /// A worker can be isolated, and DNS must go on.
 const DNS_PLACE: &str =
     r#"{"spec": {"template": {"spec": {"nodeSelector": {"node-role.kubernetes.io/control-plane": ""}}}}}"#;
+/// As in a local cluster, records live for a second, and other names do not exist. The machine's resolver may be
+/// missing or slow, and scenarios must not depend on it.
+const DNS_SETTINGS: &str = "data:
+  Corefile: |
+    cluster.local:53 in-addr.arpa:53 ip6.arpa:53 {
+        errors
+        health
+        ready
+        kubernetes cluster.local in-addr.arpa ip6.arpa {
+            pods insecure
+            ttl 1
+        }
+    }
+    .:53 {
+        template ANY ANY {
+            rcode NXDOMAIN
+        }
+    }
+";
 const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const DISABLED_MANIFEST: &str = "/etc/kubernetes/kube-apiserver.yaml";
 
@@ -59,7 +80,10 @@ impl KindCluster {
     pub(crate) fn is_available() -> bool {
         let info = docker(&["info", "--format", "{{.Name}} {{.SecurityOptions}}"]).unwrap_or_default();
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        if info.split(' ').next() != Some(host.trim()) || info.contains("name=rootless") {
+        if info.split(' ').next() != Some(host.trim())
+            || info.contains("name=rootless")
+            || !tools::can_have_kind()
+        {
             return false;
         }
         if docker(&["image", "inspect", NODE_IMAGE]).is_ok() {
@@ -72,6 +96,7 @@ impl KindCluster {
     }
 
     pub(crate) fn up(options: &Options) -> Result<Self> {
+        tools::ensure_kind_packages()?;
         let mut cluster = Self::of(&options.run_dir)?;
         Self::remove(&options.run_dir)?;
         fs::create_dir_all(&cluster.run_dir)
@@ -124,6 +149,12 @@ impl KindCluster {
         Ok(Self { nodes: Record::read(run_dir)?.nodes, ..Self::of(run_dir)? })
     }
 
+    /// Whether containers of this directory's cluster exist, even if the directory does not.
+    pub(crate) fn has_containers(run_dir: &Path) -> Result<bool> {
+        let label = format!("label=io.x-k8s.kind.cluster={}", name_for(run_dir)?);
+        Ok(docker(&["ps", "--all", "--quiet", "--filter", &label]).is_ok_and(|ids| !ids.trim().is_empty()))
+    }
+
     pub(crate) fn remove(run_dir: &Path) -> Result<()> {
         let cluster = Self::of(run_dir)?;
         // kind fails if this file is left from a run that was killed.
@@ -137,12 +168,10 @@ impl KindCluster {
     }
 
     fn of(run_dir: &Path) -> Result<Self> {
-        use sha2::{Digest, Sha256};
         let run_dir =
             std::path::absolute(run_dir).with_context(|| format!("make {} absolute", run_dir.display()))?;
-        let hash = Sha256::digest(run_dir.as_os_str().as_encoded_bytes());
         Ok(Self {
-            name: format!("mainstay{}", image::hex(&hash[..4])),
+            name: name_for(&run_dir)?,
             kubeconfig: run_dir.join("kubeconfig"),
             nodes: Vec::new(),
             kind: tools::kind()?,
@@ -191,6 +220,7 @@ impl KindCluster {
     fn prepare_dns(&self) -> Result<()> {
         let system =
             |arguments: &[&str]| self.kubectl(&[&["--namespace", "kube-system"][..], arguments].concat());
+        system(&["patch", "configmap", "coredns", "--patch", DNS_SETTINGS])?;
         system(&["patch", "deployment", "coredns", "--patch", DNS_PLACE])?;
         system(&["rollout", "status", "deployment/coredns", "--timeout=120s"])?;
         let address = system(&["get", "service", "kube-dns", "--output", "jsonpath={.spec.clusterIP}"])?;
@@ -306,6 +336,12 @@ impl Cluster for KindCluster {
             eprintln!("diagnosis: {error:#}");
         }
     }
+}
+
+/// The name of the kind cluster that belongs to a directory.
+fn name_for(run_dir: &Path) -> Result<String> {
+    let hash = Sha256::digest(std::path::absolute(run_dir)?.as_os_str().as_encoded_bytes());
+    Ok(format!("mainstay{}", image::hex(&hash[..4])))
 }
 
 fn docker(arguments: &[&str]) -> Result<String> {

@@ -113,9 +113,10 @@ impl LocalCluster {
         control_plane::write(&layout.path("resolv.conf"), &client::resolv_conf(CONTROL_ADDRESS))?;
         control_plane::write(&layout.path("resolv.conf.node"), &format!("nameserver {CONTROL_ADDRESS}\n"))?;
         let pause = layout.path("pause.tar");
+        tools::build_pause(&layout.path("pause"))?;
         Image::new(node::PAUSE_IMAGE)
             .entrypoint(["/pause"])
-            .program(&self.tools.pause, "/pause")?
+            .program(layout.path("pause"), "/pause")?
             .write(&pause)?;
 
         let control_plane = ControlPlane::new(layout, &self.tools);

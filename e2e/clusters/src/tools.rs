@@ -1,19 +1,30 @@
 //! The programs that a cluster needs: finds them, and builds or installs the missing ones.
+//!
+//! Kubernetes comes from conda-forge where `micromamba` is on the PATH. Other machines compile it from Go modules.
 
+mod cache;
+mod conda;
 mod golang;
 mod packages;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-pub(crate) use golang::GoProgram;
-pub use golang::cache_folder;
-pub(crate) use packages::{cni_plugins, ensure_local_packages};
+use crate::command;
+pub use cache::{cache_folder, ensure as ensure_cached};
+use conda::CondaPackages;
+use golang::GoProgram;
+pub(crate) use packages::{cni_plugins, ensure_kind_packages, ensure_local_packages};
 pub use packages::{
     ensure_fault_packages, ensure_fuzz_packages, ensure_prometheus, ensure_registry, ensure_skopeo,
 };
+
+const CONDA_KUBERNETES: CondaPackages =
+    CondaPackages(&["kubernetes-server=1.34.3", "kubernetes-node=1.34.3", "etcd=3.4.16", "coredns=1.8.4"]);
+const CONDA_KUBECTL: CondaPackages = CondaPackages(&["kubernetes-client=1.34.3"]);
+const CONDA_HELM: CondaPackages = CondaPackages(&["kubernetes-helm=4.2.0"]);
 
 /// All programs of a cluster in one binary, including etcd and CoreDNS.
 const KUBERNETES: GoProgram = GoProgram {
@@ -42,14 +53,6 @@ const HELM: GoProgram = GoProgram {
     title: "Helm v4.0.5",
     cost: "about a minute",
 };
-const PAUSE: GoProgram = GoProgram {
-    name: "pause",
-    module: "kubernetes",
-    package: "./pause",
-    link_flags: "",
-    title: "the pause container's program",
-    cost: "some seconds",
-};
 const VERSION: &str = "-X k8s.io/component-base/version.gitVersion=v1.34.4 -X k8s.io/component-base/version.gitMajor=1 \
      -X k8s.io/component-base/version.gitMinor=34";
 const KIND: GoProgram = GoProgram {
@@ -69,45 +72,102 @@ pub(crate) struct ClientTools {
 }
 
 impl ClientTools {
-    /// Uses the installed programs and builds the missing ones.
+    /// Uses the installed programs, and gets the missing ones.
     pub(crate) fn ensure() -> Result<Self> {
-        let kubectl = crate::command::find("kubectl").map_or_else(|| KUBECTL.ensure(), Ok)?;
-        Ok(Self { kubectl, helm: helm()? })
+        Ok(Self { kubectl: command::find("kubectl").map_or_else(pinned_kubectl, Ok)?, helm: helm()? })
     }
 }
 
 /// The programs of a local cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalTools {
-    pub kubernetes: PathBuf,
-    pub pause: PathBuf,
+    servers: Servers,
     pub client: ClientTools,
 }
 
+/// The servers of Kubernetes, with etcd and CoreDNS.
+#[derive(Debug, Clone)]
+enum Servers {
+    /// A directory with a binary for each.
+    Conda(PathBuf),
+    /// One binary, whose first argument names the server.
+    Go(PathBuf),
+}
+
 impl LocalTools {
-    /// Builds the programs that are not in the cache.
+    /// Gets the programs that are not in the cache.
     pub(crate) fn ensure() -> Result<Self> {
-        // The largest one first: the others contain parts of it, which are then compiled already.
-        let kubernetes = KUBERNETES.ensure()?;
-        // Always built, so that their versions match the cluster.
-        let client = ClientTools { kubectl: KUBECTL.ensure()?, helm: HELM.ensure()? };
-        Ok(Self { kubernetes, client, pause: PAUSE.ensure()? })
+        // The servers first: a Go build of the others reuses their packages.
+        let servers = if conda::is_available() {
+            Servers::Conda(CONDA_KUBERNETES.ensure()?)
+        } else {
+            Servers::Go(KUBERNETES.ensure()?)
+        };
+        // Never the installed ones, whose versions may not match the cluster.
+        Ok(Self { servers, client: ClientTools { kubectl: pinned_kubectl()?, helm: pinned_helm()? } })
+    }
+
+    /// The command line that starts a server, such as `etcd` or `kubelet`.
+    pub(crate) fn server(&self, name: &str, arguments: &[String]) -> Vec<String> {
+        let program = match &self.servers {
+            Servers::Conda(directory) => vec![directory.join(name).display().to_string()],
+            Servers::Go(binary) => vec![binary.display().to_string(), name.to_owned()],
+        };
+        [&program, arguments].concat()
+    }
+
+    /// The directive with which this CoreDNS responds that a name does not exist.
+    pub(crate) fn no_such_name(&self) -> &'static str {
+        match self.servers {
+            Servers::Conda(_) => "template ANY ANY {\n        rcode NXDOMAIN\n    }",
+            Servers::Go(_) => "nothingelse",
+        }
     }
 }
 
-/// The path of helm. Builds it if it is not installed.
+/// Fails with the reason if this machine cannot get the programs of a local cluster.
+pub(crate) fn require_local() -> Result<()> {
+    ensure!(
+        conda::is_available() || command::find("go").is_some(),
+        "a Kubernetes without Docker needs `micromamba` or Go on the PATH"
+    );
+    packages::require_local_packages()
+}
+
+/// Whether this machine has kind or can build it.
+pub(crate) fn can_have_kind() -> bool {
+    installed_kind().is_some() || command::find("go").is_some()
+}
+
+/// Compiles the pause container's program to `binary`. It is static, because its image has nothing else.
+pub(crate) fn build_pause(binary: &Path) -> Result<()> {
+    let mut rustc = Command::new("rustc");
+    rustc.current_dir(env!("CARGO_MANIFEST_DIR")).arg("tools/pause.rs");
+    rustc.args(["-C", "target-feature=+crt-static", "-C", "strip=symbols", "-o"]).arg(binary);
+    command::output(&mut rustc).map(drop)
+}
+
+/// The path of helm. Gets it if it is not installed.
 pub fn helm() -> Result<PathBuf> {
-    match crate::command::find("helm") {
-        Some(helm) => Ok(helm),
-        None => HELM.ensure(),
-    }
+    command::find("helm").map_or_else(pinned_helm, Ok)
+}
+
+fn pinned_helm() -> Result<PathBuf> {
+    if conda::is_available() { Ok(CONDA_HELM.ensure()?.join("helm")) } else { HELM.ensure() }
+}
+
+fn pinned_kubectl() -> Result<PathBuf> {
+    if conda::is_available() { Ok(CONDA_KUBECTL.ensure()?.join("kubectl")) } else { KUBECTL.ensure() }
 }
 
 /// The path of kind. Builds it if this version is not installed: older ones cannot load images on our nodes.
 pub(crate) fn kind() -> Result<PathBuf> {
-    let is_ours = |kind: &PathBuf| {
-        let version = crate::command::output(Command::new(kind).arg("version"));
+    installed_kind().map_or_else(|| KIND.ensure(), Ok)
+}
+
+fn installed_kind() -> Option<PathBuf> {
+    command::find("kind").filter(|kind| {
+        let version = command::output(Command::new(kind).arg("version"));
         version.is_ok_and(|version| version.starts_with(&format!("{} ", KIND.title)))
-    };
-    crate::command::find("kind").filter(is_ours).map_or_else(|| KIND.ensure(), Ok)
+    })
 }

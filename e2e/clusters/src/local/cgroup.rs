@@ -55,7 +55,7 @@ pub(super) fn existing(layout: &Layout) -> Result<Vec<PathBuf>> {
 /// Deletes the control groups of the cluster. They must not contain processes any more.
 pub(super) fn remove(layout: &Layout) -> Result<()> {
     // The kernel needs a moment after the last process of a group has ended.
-    progress::wait_until("the control groups to be removable", Duration::from_secs(20), || {
+    progress::wait_until("the control groups to be removable", Duration::from_secs(120), || {
         let mut refused = None;
         for group in existing(layout)? {
             if let Err(error) = remove_tree(&group) {

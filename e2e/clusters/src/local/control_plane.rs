@@ -40,6 +40,7 @@ impl<'a> ControlPlane<'a> {
                 format!("--data-dir={}", self.layout.path("etcd").display()),
                 // The cluster does not survive a restart of the machine, so its objects need not either.
                 "--unsafe-no-fsync".into(),
+                "--logger=zap".into(),
                 "--log-level=warn".into(),
             ],
         )?;
@@ -95,7 +96,7 @@ impl<'a> ControlPlane<'a> {
     pub(super) fn stop_api_server(&self) -> Result<()> {
         let daemon = Daemon::new(self.layout, "kube-apiserver");
         daemon.signal(Signal::SIGKILL)?;
-        progress::wait_until("the API server to end", Duration::from_secs(10), || {
+        progress::wait_until("the API server to end", API_DEADLINE, || {
             Ok(daemon.is_running().then(|| "it still runs".into()))
         })?;
         Ok(())
@@ -165,10 +166,10 @@ impl<'a> ControlPlane<'a> {
     }
 
     fn start_dns(&self) -> Result<()> {
-        // `nothingelse` is a plugin of our own. It answers for all other names that they do not exist.
+        // There is no server to ask about other names, and a refusal would look like an outage to clients.
         let path = self.layout.path("Corefile");
         let text = format!(
-            ".:53 {{
+            "cluster.local:53 in-addr.arpa:53 {{
     errors
     ready
     kubernetes cluster.local in-addr.arpa {{
@@ -176,18 +177,20 @@ impl<'a> ControlPlane<'a> {
         pods insecure
         ttl 1
     }}
-    nothingelse
+}}
+.:53 {{
+    {}
 }}
 ",
-            kubeconfig(self.layout, "dns").display()
+            kubeconfig(self.layout, "dns").display(),
+            self.tools.no_such_name()
         );
         write(&path, &text)?;
         self.start("coredns", &["-conf".into(), path.display().to_string()])
     }
 
     fn start(&self, program: &str, arguments: &[String]) -> Result<()> {
-        let mut words = vec![self.tools.kubernetes.display().to_string(), program.to_owned()];
-        words.extend_from_slice(arguments);
+        let words = self.tools.server(program, arguments);
         Daemon::new(self.layout, program).start(self.layout, Some(&self.layout.control_network()), &words)
     }
 

@@ -19,7 +19,7 @@ use crate::tools::{LocalTools, cni_plugins};
 
 pub(super) const PAUSE_IMAGE: &str = "mainstay.dev/pause:local";
 
-const RUNTIME_DEADLINE: Duration = Duration::from_secs(60);
+const RUNTIME_DEADLINE: Duration = Duration::from_secs(180);
 
 impl Node {
     /// Writes the configuration files of the node's programs.
@@ -53,10 +53,7 @@ impl Node {
     /// because every kubelet replaces the same socket for device plugins.
     pub(super) fn start_kubernetes(&self, layout: &Layout, tools: &LocalTools) -> Result<()> {
         cgroup::create(&self.global_name())?;
-        let kubernetes = tools.kubernetes.display().to_string();
         let kubelet = [
-            kubernetes.clone(),
-            "kubelet".into(),
             format!("--kubeconfig={}", kubeconfig(layout, &self.name()).display()),
             format!("--config={}", self.path("kubelet.json").display()),
             format!("--root-dir={}", self.path("kubelet").display()),
@@ -65,9 +62,8 @@ impl Node {
             format!("--node-ip={}", self.address()),
         ];
         let daemon = self.daemon(layout, "kubelet");
-        daemon.start(layout, Some(&self.global_name()), &kubelet)?;
-        let mut proxy = vec![kubernetes, "kube-proxy".into()];
-        proxy.extend(proxy_arguments(layout, &self.name()));
+        daemon.start(layout, Some(&self.global_name()), &tools.server("kubelet", &kubelet))?;
+        let proxy = tools.server("kube-proxy", &proxy_arguments(layout, &self.name()));
         self.daemon(layout, "kube-proxy").start(layout, Some(&self.global_name()), &proxy)?;
         progress::wait_until(&format!("the kubelet of {}", self.name()), RUNTIME_DEADLINE, || {
             daemon.check()?;

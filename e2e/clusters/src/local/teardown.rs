@@ -56,7 +56,7 @@ pub(super) fn remove(layout: &Layout) -> Result<()> {
 /// Kills all processes, again and again until none is left, because a shim may have started another process before it
 /// died.
 fn kill_processes(layout: &Layout) -> Result<()> {
-    progress::wait_until("the cluster's processes to end", Duration::from_secs(30), || {
+    progress::wait_until("the cluster's processes to end", Duration::from_secs(120), || {
         let processes = processes(layout)?;
         for &pid in &processes {
             match kill(pid, Signal::SIGKILL) {

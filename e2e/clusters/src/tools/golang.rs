@@ -2,13 +2,14 @@
 //! checkouts use the same binaries.
 
 use std::env;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 
+use super::cache;
 use crate::command;
 use crate::progress::Step;
 
@@ -37,20 +38,8 @@ pub(crate) struct GoProgram {
 impl GoProgram {
     /// Returns the path of the binary. Builds it if it is not in the cache.
     pub(crate) fn ensure(&self) -> Result<PathBuf> {
-        let folder = cache_folder()?.join(format!("{}-{}", self.name, self.key()?));
-        let binary = folder.join(self.name);
-        if binary.is_file() {
-            return Ok(binary);
-        }
-        fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-        // Another run may build the same program at this time.
-        let lock_path = folder.join("lock");
-        let lock = File::create(&lock_path).with_context(|| format!("create {}", lock_path.display()))?;
-        lock.lock().with_context(|| format!("lock {}", lock_path.display()))?;
-        if !binary.is_file() {
-            self.build(&binary)?;
-        }
-        Ok(binary)
+        let name = format!("{}-{}", self.name, self.key()?);
+        Ok(cache::ensure(&name, |directory| self.build(&directory.join(self.name)))?.join(self.name))
     }
 
     fn build(&self, binary: &Path) -> Result<()> {
@@ -58,8 +47,6 @@ impl GoProgram {
             format!("building {} from Go modules", self.title),
             &format!("{} the first time, cached afterwards in {}", self.cost, binary.display()),
         );
-        // The rename makes sure that the binary is never incomplete.
-        let unfinished = binary.with_extension("unfinished");
         let mut build = self.go();
         build
             .args(["build", "-trimpath", "-mod=readonly", "-buildvcs=false", "-ldflags"])
@@ -67,10 +54,9 @@ impl GoProgram {
             .args(COMPILER_FLAGS)
             .envs(COMPILER_MEMORY)
             .arg("-o")
-            .arg(&unfinished)
+            .arg(binary)
             .arg(self.package);
         command::output(&mut build).with_context(|| format!("build {}", self.title))?;
-        fs::rename(&unfinished, binary).with_context(|| format!("move {} into place", binary.display()))?;
         step.done();
         Ok(())
     }
@@ -82,8 +68,7 @@ impl GoProgram {
     fn go(&self) -> Command {
         let mut go = Command::new("go");
         go.current_dir(self.source())
-            // Static binaries, because the pause program runs in an empty image, and the others must not depend on the
-            // machine's libc.
+            // Static binaries need no C compiler.
             .env("CGO_ENABLED", "0")
             .env("GOWORK", "off")
             .env("GOFLAGS", "")
@@ -128,19 +113,4 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     entries.sort();
     let below = entries.into_iter().map(|path| if path.is_dir() { files(&path) } else { Ok(vec![path]) });
     Ok(below.collect::<Result<Vec<_>>>()?.concat())
-}
-
-/// The cache for built tools, shared by all checkouts.
-///
-/// # Errors
-/// If neither `MAINSTAY_CACHE` nor `HOME` is set.
-pub fn cache_folder() -> Result<PathBuf> {
-    if let Some(folder) = env::var_os("MAINSTAY_CACHE") {
-        return Ok(PathBuf::from(folder).join("tools"));
-    }
-    let base = env::var_os("XDG_CACHE_HOME")
-        .map(PathBuf::from)
-        .or_else(|| env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache")))
-        .context("neither MAINSTAY_CACHE nor HOME is set: there is no place to keep built tools")?;
-    Ok(base.join("mainstay/tools"))
 }

@@ -52,9 +52,29 @@ const FOR_FAULTS: [(&str, &str); 7] = [
     ("mount", "mount"),
 ];
 
+/// The programs that tests on kind need, besides Docker.
+const FOR_KIND: [(&str, &str); 6] = [
+    ("ip", "iproute2"),
+    ("socat", "socat"),
+    ("nsenter", "util-linux"),
+    ("unshare", "util-linux"),
+    ("setpriv", "util-linux"),
+    ("mount", "mount"),
+];
+
 /// Installs the missing packages for a local cluster. If that is not possible, the error names them.
 pub(crate) fn ensure_local_packages() -> Result<()> {
     ensure("the local Kubernetes", missing_packages)
+}
+
+/// Fails if packages for a local cluster are missing and cannot be installed.
+pub(super) fn require_local_packages() -> Result<()> {
+    require_installable("the local Kubernetes", &missing_packages())
+}
+
+/// Installs the missing packages with which tests reach into the networks of a kind cluster.
+pub(crate) fn ensure_kind_packages() -> Result<()> {
+    ensure("the tests on kind", || missing_of(&FOR_KIND))
 }
 
 /// Installs the missing packages for `mainstay-faults`.
@@ -106,13 +126,7 @@ fn ensure(purpose: &str, missing: impl Fn() -> Vec<&'static str>) -> Result<()> 
         return Ok(());
     }
     let list = packages.join(" ");
-    let debian = Path::new("/etc/debian_version").exists() && command::find("apt-get").is_some();
-    if !debian || !nix::unistd::Uid::effective().is_root() {
-        bail!(
-            "programs for {purpose} are missing. Install these Debian packages: {list}\n\
-             (on Debian or Ubuntu: sudo apt-get install {list}; root gets them installed automatically)"
-        );
-    }
+    require_installable(purpose, &packages)?;
     install(&packages).with_context(|| format!("install {list}"))?;
     let still_missing = missing();
     if !still_missing.is_empty() {
@@ -122,6 +136,18 @@ fn ensure(purpose: &str, missing: impl Fn() -> Vec<&'static str>) -> Result<()> 
         );
     }
     Ok(())
+}
+
+fn require_installable(purpose: &str, packages: &[&str]) -> Result<()> {
+    let debian = Path::new("/etc/debian_version").exists() && command::find("apt-get").is_some();
+    if packages.is_empty() || debian && nix::unistd::Uid::effective().is_root() {
+        return Ok(());
+    }
+    let list = packages.join(" ");
+    bail!(
+        "programs for {purpose} are missing. Install these Debian packages: {list}\n\
+         (on Debian or Ubuntu: sudo apt-get install {list}; root gets them installed automatically)"
+    )
 }
 
 fn missing_packages() -> Vec<&'static str> {
