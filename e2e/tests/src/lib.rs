@@ -3,19 +3,24 @@
 //! All scenarios share a [`World`], which is a cluster with the images and the chart. Each has its own [`Deployment`],
 //! which is a `BrokerCluster` in a namespace, and [`Traffic`] from official clients. A scenario passes only if the
 //! history checker finds no violation and the expected failure was really observed.
+//!
+//! No scenario fails because the machine is slow or freezes. Bounds on time go to [`mainstay_checker::timing`]. While it
+//! measures, scenarios run one at a time, with clients of all languages.
 
 mod changes;
 mod deployment;
 mod log;
+mod pauses;
 mod prometheus;
 mod runner;
 mod scenarios;
 mod sigkill;
 mod traffic;
+mod wait;
 mod world;
 
 pub use deployment::{Credentials, Deployment, Leader};
-pub use runner::{Outcome, run};
-pub use scenarios::{Scenario, all, short};
-pub use traffic::{Failover, Order, Outside, Traffic, TrafficOptions};
-pub use world::{Precision, Registry, World};
+pub use runner::{Outcome, Verdict, run};
+pub use scenarios::{Scenario, all, short, timed};
+pub use traffic::{Order, Outside, Traffic, TrafficOptions};
+pub use world::{Registry, World};

@@ -7,13 +7,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use mainstay_clusters::{output, wait_until};
+use mainstay_clusters::output;
 use serde_json::{Value, json};
 
 use crate::deployment::text;
+use crate::wait::wait_for;
 use crate::world::World;
 
 /// A running Prometheus. It is killed when it is dropped.
@@ -37,7 +37,7 @@ impl<'w> Prometheus<'w> {
         command.arg("--config.file").arg(config).arg("--storage.tsdb.path").arg(folder.join("data"));
         command.arg("--web.listen-address=127.0.0.1:0").stdin(Stdio::null()).stderr(File::create(&log)?);
         let mut prometheus = Self { world, process: command.spawn()?, address: String::new() };
-        wait_until("Prometheus to be ready", Duration::from_secs(60), || {
+        wait_for("Prometheus to be ready", || {
             let log = fs::read_to_string(&log)?;
             let listening = log.split_once(r#"msg="Listening on" address="#);
             prometheus.address =
@@ -50,7 +50,7 @@ impl<'w> Prometheus<'w> {
     /// Waits until the query has an answer, and returns a line for each series.
     pub(crate) fn wait_answer(&self, query: &str) -> Result<Vec<String>> {
         let mut series = Vec::new();
-        wait_until(&format!("an answer to {query}"), Duration::from_secs(60), || {
+        wait_for(&format!("an answer to {query}"), || {
             series = self.query(query)?;
             Ok(series.is_empty().then(|| "it has no series".into()))
         })?;

@@ -7,8 +7,11 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use mainstay_checker::timing;
+
 use crate::scenarios::{Scenario, Scope};
-use crate::world::{Precision, World};
+use crate::wait::timeout_option;
+use crate::world::World;
 
 /// How many scenarios run at the same time. Each has three brokers and two clients on this machine.
 const MAX_PARALLEL: usize = 3;
@@ -21,26 +24,32 @@ const MAX_PROBLEMS: usize = 8;
 pub struct Outcome {
     pub name: &'static str,
     pub took: Duration,
-    /// The reason of the failure. `None` if it passed.
-    pub failure: Option<String>,
+    pub verdict: Verdict,
+}
+
+/// How a scenario has ended. The texts are the reasons.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    Passed,
+    Failed(String),
+    /// The cluster lacks something that the scenario needs.
+    Skipped(String),
 }
 
 /// Runs the scenarios `repeat` times. Scenarios that only affect their own namespace run in parallel, then the others
-/// run one by one.
+/// run one by one. While timings are measured, all run one by one.
 pub fn run(world: &World, scenarios: &[Scenario], repeat: u32) -> Vec<Outcome> {
     let (parallel, sequential): (Vec<&Scenario>, Vec<&Scenario>) =
-        scenarios.iter().partition(|scenario| match scenario.scope {
-            Scope::Namespace => true,
-            Scope::Measured => world.precision == Precision::Rough,
-            Scope::Cluster => false,
-        });
+        scenarios.iter().partition(|scenario| scenario.scope == Scope::Namespace && !timing::is_measured());
     let mut outcomes = Vec::new();
     for _ in 0..repeat {
         outcomes.extend(run_all(world, MAX_PARALLEL, &parallel));
         outcomes.extend(run_all(world, 1, &sequential));
         let started = Instant::now();
-        let failure = world.wait_removed().err().map(|error| format!("{error:#}"));
-        outcomes.push(Outcome { name: "everything_removed", took: started.elapsed(), failure });
+        let verdict = world
+            .wait_removed()
+            .map_or_else(|error| Verdict::Failed(format!("{error:#}")), |()| Verdict::Passed);
+        outcomes.push(Outcome { name: "everything_removed", took: started.elapsed(), verdict });
     }
     outcomes
 }
@@ -63,6 +72,14 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 fn run_one(world: &World, scenario: &Scenario) -> Outcome {
+    if let Some(why) = scenario.obstacle(world) {
+        println!("test scenario {} ... skipped: {why}", scenario.name);
+        return Outcome {
+            name: scenario.name,
+            took: Duration::ZERO,
+            verdict: Verdict::Skipped(why.to_owned()),
+        };
+    }
     println!("=== {}: {}", scenario.name, scenario.description);
     let started = Instant::now();
     let result = thread::scope(|scope| {
@@ -87,7 +104,7 @@ fn run_one(world: &World, scenario: &Scenario) -> Outcome {
             clean_up(world, scenario);
         }
     }
-    Outcome { name: scenario.name, took, failure }
+    Outcome { name: scenario.name, took, verdict: failure.map_or(Verdict::Passed, Verdict::Failed) }
 }
 
 /// The last warnings and errors in the saved logs of the operators, since often nothing else is left of a run.
@@ -116,7 +133,7 @@ fn clean_up(world: &World, scenario: &Scenario) {
         let _ = world.set_version("dev");
     }
     let namespace = scenario.namespace();
-    let _ = cluster.kubectl(&["delete", "namespace", &namespace, "--ignore-not-found", "--timeout=120s"]);
+    let _ = cluster.kubectl(&["delete", "namespace", &namespace, "--ignore-not-found", &timeout_option()]);
     if let Err(error) = cluster.recycle_volumes() {
         eprintln!("cannot recycle volumes: {error:#}");
     }

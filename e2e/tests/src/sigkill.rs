@@ -16,13 +16,13 @@ use mainstay_checker::Moment;
 /// If there is no such process.
 pub(crate) fn kill(uid: &str, program: &str) -> Result<Moment> {
     let pids = processes(uid, program)?;
-    ensure!(!pids.is_empty(), "there is no process {program} of pod {uid} on this machine");
     let before = Moment::now();
     mainstay_clusters::output(Command::new("kill").arg("-KILL").args(pids))?;
     Ok(before)
 }
 
-fn processes(uid: &str, program: &str) -> Result<Vec<String>> {
+/// The ids of the processes with the name `program` in the pod with this uid. There is at least one.
+pub(crate) fn processes(uid: &str, program: &str) -> Result<Vec<String>> {
     // With the systemd driver, the uid has underscores.
     let names = [uid.to_owned(), uid.replace('-', "_")];
     let mut found = Vec::new();
@@ -40,5 +40,6 @@ fn processes(uid: &str, program: &str) -> Result<Vec<String>> {
             found.push(pid);
         }
     }
+    ensure!(!found.is_empty(), "there is no process {program} of pod {uid} on this machine");
     Ok(found)
 }

@@ -4,22 +4,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use mainstay_clusters::{Cluster, Step};
 
+use crate::wait::{first_answer, timeout_option, wait_for};
+
 /// The namespace of the operator.
 pub(crate) const SYSTEM: &str = "mainstay-system";
-
-/// How closely scenarios look at the pauses of clients during planned changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Precision {
-    /// Such scenarios run alone, with clients of all languages.
-    Exact,
-    /// They run beside other tests, with one client, and only notice a client that is cut off.
-    Rough,
-}
+const OPERATORS: &str = "--selector=app.kubernetes.io/name=mainstay-operator";
 
 /// The files of a registry on a loopback address that has our images.
 #[derive(Debug, Clone)]
@@ -39,7 +33,6 @@ pub struct World {
     clients: PathBuf,
     results: PathBuf,
     build: String,
-    pub precision: Precision,
     pub registry: Option<Registry>,
 }
 
@@ -64,7 +57,6 @@ impl World {
             clients: staged(&repository.join("e2e/clients"), &results)?,
             results,
             build: build.to_owned(),
-            precision: Precision::Exact,
             registry: None,
         };
         let step = Step::start("installing charts/mainstay with helm", "");
@@ -82,7 +74,7 @@ impl World {
         let chart = chart.to_str().context("the chart's path is not text")?;
         let install =
             ["upgrade", "--install", "mainstay", chart, "--namespace", SYSTEM, "--create-namespace"];
-        self.cluster.helm(&[&install[..], &["--wait", "--timeout=180s", option]].concat()).map(drop)
+        self.cluster.helm(&[&install[..], &["--wait", &timeout_option(), option]].concat()).map(drop)
     }
 
     /// Installs the release that all scenarios expect.
@@ -120,15 +112,38 @@ impl World {
         &self.results
     }
 
-    /// The pod of the active operator. Empty while no operator holds the lease.
-    pub(crate) fn lease_holder(&self) -> Result<String> {
-        let holder = "--output=jsonpath={.items[0].spec.holderIdentity}";
-        self.cluster.kubectl(&["--namespace", SYSTEM, "get", "leases", holder])
+    /// The pod of the active operator. Waits while the lease names no pod that exists.
+    pub(crate) fn active_operator(&self) -> Result<String> {
+        first_answer("an active operator", || {
+            let holder = "--output=jsonpath={.items[0].spec.holderIdentity}";
+            let holder = self.cluster.kubectl(&["--namespace", SYSTEM, "get", "leases", holder])?;
+            let pods = self.operators()?;
+            let active = pods.iter().find(|pod| holder.contains(*pod)).cloned();
+            active
+                .with_context(|| format!("the holder of the lease, {holder:?}, is none of the pods {pods:?}"))
+        })
+    }
+
+    /// The running pods of the operator.
+    pub(crate) fn operators(&self) -> Result<Vec<String>> {
+        let (running, names) =
+            ("--field-selector=status.phase=Running", "--output=jsonpath={.items[*].metadata.name}");
+        let pods =
+            self.cluster.kubectl(&["--namespace", SYSTEM, "get", "pods", OPERATORS, running, names])?;
+        Ok(pods.split_whitespace().map(str::to_owned).collect())
+    }
+
+    /// Whether an operator has failed to renew its lease since `moment`, as happens when the machine freezes. It then
+    /// forgets what it had only in memory, as after a restart.
+    pub(crate) fn operator_lost_lease(&self, moment: Instant) -> bool {
+        let since = format!("--since={}s", moment.elapsed().as_secs() + 1);
+        let logs = self.cluster.kubectl(&["--namespace", SYSTEM, "logs", OPERATORS, "--tail=-1", &since]);
+        logs.is_ok_and(|logs| logs.contains("lease lost"))
     }
 
     /// Waits until all deleted namespaces are gone, and makes their volumes available again.
     pub(crate) fn wait_removed(&self) -> Result<()> {
-        mainstay_clusters::wait_until("deleted namespaces to be gone", Duration::from_secs(120), || {
+        wait_for("deleted namespaces to be gone", || {
             let list = [
                 "get",
                 "namespaces",
@@ -164,24 +179,10 @@ impl World {
         let replicas_argument = format!("--replicas={replicas}");
         let name = "deployment/mainstay";
         self.cluster.kubectl(&["--namespace", SYSTEM, "scale", name, &replicas_argument])?;
-        mainstay_clusters::wait_until(&format!("{replicas} operator pods"), Duration::from_secs(60), || {
-            let selector = "app.kubernetes.io/name=mainstay-operator";
-            let pods = self.cluster.kubectl(&[
-                "--namespace",
-                SYSTEM,
-                "get",
-                "pods",
-                "--selector",
-                selector,
-                "--field-selector",
-                "status.phase=Running",
-                "--output",
-                "name",
-            ])?;
-            let running = pods.lines().count();
+        wait_for(&format!("{replicas} operator pods"), || {
+            let running = self.operators()?.len();
             Ok((running != replicas as usize).then(|| format!("{running} are running")))
-        })?;
-        Ok(())
+        })
     }
 }
 

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use mainstay_checker::timing;
 use mainstay_clusters::wait_until;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Deployment, text};
+use crate::wait::{LIMIT, first_answer, first_answer_within, wait_for};
 
 /// A broker in the output of `mainstay cluster status`.
 #[derive(Debug, Clone, Deserialize)]
@@ -27,7 +30,6 @@ pub(crate) struct Member {
     pub(crate) member: Option<String>,
     pub(crate) node_id: Option<String>,
     pub(crate) part: String,
-    pub(crate) leads: bool,
     pub(crate) changing: bool,
 }
 
@@ -39,14 +41,21 @@ pub struct Leader {
     pub epoch: u64,
 }
 
+/// The leader of the first broker group, and the last election that the operator has ordered there.
+#[derive(Debug)]
+pub(crate) struct Leadership {
+    pub(crate) leader: Leader,
+    order: Value,
+}
+
 impl Deployment<'_> {
     pub(crate) fn brokers(&self) -> Result<Vec<Broker>> {
-        let printed = self.mainstay(&["cluster", "status", "--output", "json"])?;
+        let printed = self.try_mainstay(&["cluster", "status", "--output", "json"])?;
         serde_json::from_str(&printed).context("parse `mainstay cluster status --output json`")
     }
 
     pub(crate) fn members(&self) -> Result<Vec<Member>> {
-        let printed = self.mainstay(&["member", "list", "--output", "json"])?;
+        let printed = self.try_mainstay(&["member", "list", "--output", "json"])?;
         serde_json::from_str(&printed).context("parse `mainstay member list --output json`")
     }
 
@@ -76,21 +85,58 @@ impl Deployment<'_> {
 
     /// Waits for a leader other than `old`, or for the same pod as leader in a newer epoch.
     pub fn wait_new_leader(&self, group: u32, old: &Leader, deadline: Duration) -> Result<Leader> {
-        let mut found = None;
-        wait_until(&format!("a leader other than {}", old.pod), deadline, || match self.leader_now(group) {
-            Ok(leader) if leader.pod != old.pod || leader.epoch > old.epoch => {
-                found = Some(leader);
-                Ok(None)
+        first_answer_within(&format!("a leader other than {}", old.pod), deadline, || {
+            let leader = self.leader_now(group)?;
+            ensure!(leader.pod != old.pod || leader.epoch > old.epoch, "{} is still the leader", leader.pod);
+            Ok(leader)
+        })
+    }
+
+    /// Has the first broker group hand its leadership to this pod, unless it leads already.
+    pub(crate) fn make_leader(&self, pod: &str) -> Result<Leader> {
+        first_answer(&format!("{pod} to lead"), || {
+            let leader = self.leader_now(0)?;
+            if leader.pod != pod {
+                // The request is for one epoch, so it must be made again after an election.
+                let promote = format!("mainstay.dev/promote={pod}@{}", leader.epoch);
+                self.kubectl(&[
+                    "annotate",
+                    "--overwrite",
+                    &format!("brokercluster/{}", self.name),
+                    &promote,
+                ])?;
             }
-            Ok(leader) => Ok(Some(format!("{} is still the leader", leader.pod))),
-            Err(error) => Ok(Some(format!("{error:#}"))),
-        })?;
-        found.context("no leader")
+            ensure!(leader.pod == pod, "{} leads", leader.pod);
+            Ok(leader)
+        })
+    }
+
+    pub(crate) fn leadership(&self) -> Result<Leadership> {
+        Ok(Leadership { leader: self.leader(0)?, order: self.last_order()? })
+    }
+
+    fn last_order(&self) -> Result<Value> {
+        Ok(self.get(&format!("brokergroup/{}-0", self.name))?["status"]["order"].take())
+    }
+
+    /// Checks that the operator has ordered no election since `before`. The spec needs `scenarios::steady_leader`.
+    pub(crate) fn ensure_not_deposed(&self, event: &str, before: &Leadership) -> Result<()> {
+        let order = self.last_order()?;
+        ensure!(order == before.order, "the operator has deposed {:?}: {order}", before.leader);
+        self.record_leader_changes(event, &before.leader).map(drop)
+    }
+
+    /// Records that the leader should still be `before`, and returns the current one. On a slow machine, brokers may
+    /// change their leader by themselves.
+    pub(crate) fn record_leader_changes(&self, event: &str, before: &Leader) -> Result<Leader> {
+        let now = self.leader(0)?;
+        timing::record_count(event, "changes of the leader", now.epoch.abs_diff(before.epoch), 0);
+        Ok(now)
     }
 
     /// Waits until the pod runs with a new node id, and this node has replaced `old` as a member.
-    pub(crate) fn wait_replaced(&self, pod: &str, old: &str, deadline: Duration) -> Result<Duration> {
-        wait_until(&format!("a new node to replace {pod}"), deadline, || {
+    pub(crate) fn wait_replaced(&self, pod: &str, old: &str) -> Result<Duration> {
+        wait_until(&format!("a new node to replace {pod}"), LIMIT, || {
             let members = match self.members() {
                 Ok(members) => members,
                 Err(error) => return Ok(Some(format!("{error:#}"))),
@@ -116,6 +162,21 @@ impl Deployment<'_> {
         })
     }
 
+    /// Replaces the pod of a follower, and waits until it has joined the others. Its open connections would hide that
+    /// they refuse its credentials.
+    pub(crate) fn restart_follower(&self) -> Result<()> {
+        self.delete_until_replaced(&format!("pod/{}", self.follower()?), &[])?;
+        self.wait_healthy(LIMIT).map(drop)
+    }
+
+    /// Waits until the internal port refuses the credentials of the command line, with this text in the error.
+    pub(crate) fn wait_credentials_refused(&self, reason: &str) -> Result<()> {
+        wait_for("the old credentials to be refused", || {
+            let answer = self.brokers().map_or_else(|error| format!("{error:#}"), |_| "they work".into());
+            Ok((!answer.contains(reason)).then_some(answer))
+        })
+    }
+
     /// Describes the first unhealthy broker. A former leader that has not yet heard of the new one still reports the
     /// role `leader`, but in an older epoch.
     fn unhealthy_broker(&self, brokers: &[Broker]) -> Option<String> {
@@ -133,13 +194,4 @@ impl Deployment<'_> {
             })
         })
     }
-}
-
-/// Asks until there is an answer. On a busy machine, one status may list a healthy broker as unreachable.
-pub(crate) fn first_answer<T>(what: &str, ask: impl Fn() -> Result<T>) -> Result<T> {
-    let mut answer = None;
-    wait_until(what, Duration::from_secs(15), || {
-        Ok(ask().map(|found| answer = Some(found)).err().map(|error| format!("{error:#}")))
-    })?;
-    answer.context("no answer")
 }

@@ -1,23 +1,25 @@
 //! A `BrokerCluster` in its own namespace, with everything that scenarios do to it.
 
 mod brokers;
+mod command_line;
 mod credentials;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use mainstay_checker::Moment;
 use mainstay_clusters::wait_until;
 use serde_json::Value;
 
 pub use self::brokers::Leader;
-pub(crate) use self::brokers::first_answer;
 pub use self::credentials::Credentials;
 use crate::log::log;
+use crate::scenarios::{manifest, namespace};
 use crate::sigkill;
+use crate::wait::{LIMIT, timeout_option, wait_for};
 use crate::world::World;
 
 /// A `BrokerCluster` in its own namespace. [`Deployment::remove`] deletes both.
@@ -29,9 +31,15 @@ pub struct Deployment<'w> {
     brokers: Vec<String>,
     /// The environment variable that lets the command line use the internal port.
     internal_access: Option<(&'static str, PathBuf)>,
+    created: Instant,
 }
 
 impl<'w> Deployment<'w> {
+    /// Starts the cluster of a scenario. `spec` is YAML, indented by two spaces.
+    pub(crate) fn start(world: &'w World, scenario: &str, spec: &str) -> Result<Self> {
+        Ok(Self::apply(world, &namespace(scenario), &manifest(spec), LIMIT)?.0)
+    }
+
     /// Applies a manifest with one `BrokerCluster` in a new namespace and waits until it is ready. Also returns how
     /// long that took.
     pub fn apply(
@@ -40,11 +48,10 @@ impl<'w> Deployment<'w> {
         manifest: &str,
         deadline: Duration,
     ) -> Result<(Self, Duration)> {
-        let cluster = world.cluster();
+        let (cluster, created) = (world.cluster(), Instant::now());
         cluster.kubectl(&["create", "namespace", namespace])?;
         let label = "pod-security.kubernetes.io/enforce=restricted";
         cluster.kubectl(&["label", "namespace", namespace, label])?;
-        cluster.apply(&admit_command_line(namespace))?;
         let manifest_file = world.results().join(format!("{namespace}.yaml"));
         fs::write(&manifest_file, manifest)?;
         let path = manifest_file.to_str().context("the results' path is not text")?;
@@ -55,12 +62,14 @@ impl<'w> Deployment<'w> {
             name: String::new(),
             brokers: Vec::new(),
             internal_access: None,
+            created,
         };
         let object = deployment.get("brokercluster")?;
         let object = object["items"].get(0).context("the manifest has no BrokerCluster")?;
         deployment.name = text(&object["metadata"]["name"]);
         deployment.brokers = broker_names(object);
         let took = deployment.wait_ready(deadline)?;
+        deployment.admit_command_line()?;
         deployment.fetch_credentials()?;
         Ok((deployment, took))
     }
@@ -95,29 +104,28 @@ impl<'w> Deployment<'w> {
     /// Waits until a condition is false with this reason, and with a message that contains all these texts.
     pub(crate) fn wait_problem(&self, kind: &str, reason: &str, texts: &[&str]) -> Result<()> {
         let mut message = String::new();
-        let took =
-            wait_until(&format!("{kind} to say {reason} and {texts:?}"), Duration::from_secs(90), || {
-                let found = condition(&self.get(&format!("brokercluster/{}", self.name))?, kind);
-                message = text(&found["message"]);
-                let fits = found["status"] == "False"
-                    && found["reason"] == reason
-                    && texts.iter().all(|text| message.contains(text));
-                Ok((!fits).then(|| found.to_string()))
-            })?;
+        let took = wait_until(&format!("{kind} to say {reason} and {texts:?}"), LIMIT, || {
+            let found = condition(&self.get(&format!("brokercluster/{}", self.name))?, kind);
+            message = text(&found["message"]);
+            let fits = found["status"] == "False"
+                && found["reason"] == reason
+                && texts.iter().all(|text| message.contains(text));
+            Ok((!fits).then(|| found.to_string()))
+        })?;
         log(format_args!("after {:.1} s, {kind} says {reason}: {message}", took.as_secs_f64()));
         Ok(())
     }
 
     /// Scales the broker groups as users do, and waits until that is done. Returns how long it took.
-    pub(crate) fn scale(&mut self, replicas: u32, deadline: Duration) -> Result<Duration> {
+    pub(crate) fn scale(&mut self, replicas: u32) -> Result<Duration> {
         self.edit(&["scale", &format!("--replicas={replicas}")])?;
-        self.wait_ready(deadline)
+        self.wait_ready(LIMIT)
     }
 
     /// Changes fields of the spec, which is JSON, and waits until that is done. Returns how long it took.
-    pub(crate) fn change_spec(&mut self, spec: &str, deadline: Duration) -> Result<Duration> {
+    pub(crate) fn change_spec(&mut self, spec: &str) -> Result<Duration> {
         self.patch_spec(spec)?;
-        self.wait_ready(deadline)
+        self.wait_ready(LIMIT)
     }
 
     /// The same without waiting.
@@ -138,37 +146,35 @@ impl<'w> Deployment<'w> {
     }
 
     /// Deletes an object, and waits for another one with its name. The wait of kubectl itself may miss a quick return.
-    pub(crate) fn delete_until_replaced(
-        &self,
-        object: &str,
-        options: &[&str],
-        deadline: Duration,
-    ) -> Result<()> {
+    pub(crate) fn delete_until_replaced(&self, object: &str, options: &[&str]) -> Result<()> {
         let before = self.uid(object)?;
         self.kubectl(&[&["delete", object, "--wait=false"], options].concat())?;
-        self.wait_other_uid(object, &before, deadline)
+        self.wait_other_uid(object, &before)
+    }
+
+    /// Runs `kubectl delete`, which waits until the objects are gone.
+    pub(crate) fn delete(&self, arguments: &[&str]) -> Result<()> {
+        self.kubectl(&[&["delete", &timeout_option()], arguments].concat()).map(drop)
     }
 
     /// Empty if the object does not exist.
-    fn uid(&self, object: &str) -> Result<String> {
+    pub(crate) fn uid(&self, object: &str) -> Result<String> {
         self.kubectl(&["get", object, "--ignore-not-found", "--output=jsonpath={.metadata.uid}"])
     }
 
-    fn wait_other_uid(&self, object: &str, before: &str, deadline: Duration) -> Result<()> {
-        wait_until(&format!("a new {object}"), deadline, || {
+    fn wait_other_uid(&self, object: &str, before: &str) -> Result<()> {
+        wait_for(&format!("a new {object}"), || {
             let now = self.uid(object)?;
             Ok((now.is_empty() || now == before).then(|| "it is missing, or still the old one".into()))
         })
-        .map(drop)
     }
 
     /// Waits until there are as many pods as the spec asks for.
     pub(crate) fn wait_pod_count(&self) -> Result<()> {
-        wait_until(&format!("{} pods", self.brokers.len()), Duration::from_secs(120), || {
+        wait_for(&format!("{} pods", self.brokers.len()), || {
             let pods = self.processes()?.len();
             Ok((pods != self.brokers.len()).then(|| format!("there are {pods}")))
         })
-        .map(drop)
     }
 
     /// Identifies the brokers' processes: the uid of each pod, and how often its container has restarted.
@@ -192,48 +198,10 @@ impl<'w> Deployment<'w> {
         format!("127.0.0.1 localhost\n{ip} {}-0-brokers.{}.svc.cluster.local\n", self.name, self.namespace)
     }
 
-    /// Runs the program `mainstay` against the first broker that answers. It begins with the last broker, because
-    /// scenarios mostly break the first leader.
-    pub fn mainstay(&self, arguments: &[&str]) -> Result<String> {
-        self.mainstay_as(None, arguments)
-    }
-
-    /// The same with the credentials of a user, for sending and receiving.
-    pub(crate) fn mainstay_as(&self, user: Option<&Credentials>, arguments: &[&str]) -> Result<String> {
-        let mut failures = Vec::new();
-        for broker in self.brokers.iter().rev() {
-            let host = format!("{broker}.{}-peers.{}.svc.cluster.local", self.name, self.namespace);
-            let mut command = self.world.cluster().client_command(self.world.cli().as_os_str())?;
-            command
-                .env("MAINSTAY_ENDPOINT", self.endpoint())
-                .env("MAINSTAY_ADMIN_ENDPOINT", format!("{host}:8082"))
-                .envs(self.internal_access.clone())
-                .args(arguments);
-            if let Some(user) = user {
-                user.add_to(&mut command);
-            }
-            match mainstay_clusters::output(&mut command) {
-                Ok(printed) => return Ok(printed),
-                Err(error) => failures.push(format!("{broker}: {error:#}")),
-            }
-        }
-        bail!(
-            "`mainstay {}` failed on all brokers of {}: {}",
-            arguments.join(" "),
-            self.name,
-            failures.join("; ")
-        )
-    }
-
-    pub fn create_topic(&self, topic: &str, queues: u32) -> Result<()> {
-        self.mainstay(&["topic", "create", topic, "--queues", &queues.to_string()]).map(drop)
-    }
-
     /// Kills a broker with SIGKILL and deletes its pod without a grace period, so that a new pod replaces it. Returns
     /// the time of the kill.
     pub fn kill(&self, pod: &str) -> Result<Moment> {
-        let object = self.get(&format!("pod/{pod}"))?;
-        let killed = sigkill::kill(&text(&object["metadata"]["uid"]), "mainstay-broker")?;
+        let killed = sigkill::kill(&self.uid(&format!("pod/{pod}"))?, "mainstay-broker")?;
         let arguments = ["delete", "pod", pod, "--grace-period=0", "--force", "--wait=false"];
         self.kubectl(&arguments)?;
         Ok(killed)
@@ -248,7 +216,7 @@ impl<'w> Deployment<'w> {
         let arguments = ["delete", &claim, "--wait=false"];
         self.kubectl(&arguments)?;
         let killed = self.kill(pod)?;
-        self.wait_other_uid(&claim, &before, Duration::from_secs(60))?;
+        self.wait_other_uid(&claim, &before)?;
         Ok(killed)
     }
 
@@ -257,6 +225,25 @@ impl<'w> Deployment<'w> {
         let events = self.get("events")?;
         let items = events["items"].as_array().cloned().unwrap_or_default();
         Ok(items.iter().map(|event| (text(&event["reason"]), text(&event["message"]))).collect())
+    }
+
+    /// Waits for an event of the operator whose reason or message contains `words`. An operator that loses its lease
+    /// between an action and its event never writes the event.
+    pub(crate) fn wait_event(&self, words: &str) -> Result<()> {
+        wait_for(&format!("an event with '{words}'"), || {
+            let events = self.events()?;
+            let is_found = events.iter().any(|(reason, note)| reason.contains(words) || note.contains(words));
+            Ok((!is_found && !self.operator_was_interrupted()).then(|| format!("{events:?}")))
+        })
+    }
+
+    /// Whether the operator has lost its lease, and so its memory, since the deployment was created.
+    pub(crate) fn operator_was_interrupted(&self) -> bool {
+        let was_interrupted = self.world.operator_lost_lease(self.created);
+        if was_interrupted {
+            log("the operator has lost its lease meanwhile");
+        }
+        was_interrupted
     }
 
     /// An object or a list of objects as JSON.
@@ -272,21 +259,6 @@ impl<'w> Deployment<'w> {
         cluster.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"])?;
         cluster.recycle_volumes()
     }
-}
-
-/// A NetworkPolicy that lets the command line use the internal port. It runs in the network of a node, not in a pod.
-fn admit_command_line(namespace: &str) -> String {
-    format!(
-        "apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata: {{name: command-line, namespace: {namespace}}}
-spec:
-  podSelector: {{}}
-  ingress:
-    - ports: [{{port: 8082}}]
-      from: [{{ipBlock: {{cidr: 0.0.0.0/0, except: [10.244.0.0/16]}}}}]
-"
-    )
 }
 
 /// The names of all brokers that a `BrokerCluster` asks for.

@@ -2,30 +2,33 @@
 //! leader had acknowledged but not replicated are quarantined and reported.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use mainstay_checker::{Durability, Moment, Options};
-use mainstay_clusters::wait_until;
+use anyhow::{Result, bail, ensure};
+use mainstay_checker::{Durability, History, Moment, Options, Report, timing};
+use serde_json::Value;
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope, steady_leader};
 use crate::deployment::{Deployment, condition, text};
 use crate::log::log;
-use crate::traffic::{Traffic, TrafficOptions, failover};
+use crate::pauses;
+use crate::traffic::{LANGUAGES, Traffic, TrafficOptions, ensure_clean};
+use crate::wait::{LIMIT, first_answer, wait_for};
 use crate::world::World;
 
 pub(super) const POD_DELETED: Scenario = Scenario {
     name: "async_pod_deleted",
     description: "Async, three replicas: the leader's pod is deleted, another is promoted, nothing is lost",
     scope: Scope::Namespace,
-    run: |world| with_deployment(world, POD_DELETED.name, pod_deleted),
+    run: pod_deleted,
 };
 
 pub(super) const TAIL_NOT_REPLICATED: Scenario = Scenario {
     name: "async_tail_unreplicated",
     description: "Async, three replicas: messages that an isolated leader did not replicate are quarantined",
     scope: Scope::Cluster,
-    run: |world| with_deployment(world, TAIL_NOT_REPLICATED.name, tail_not_replicated),
+    run: tail_not_replicated,
 };
 
 const SPEC: &str = "  replicas: 3
@@ -33,117 +36,158 @@ const SPEC: &str = "  replicas: 3
   flush: {type: Async, interval: 200ms}
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
+/// How long after the isolation the last responses of the old leader may reach a client on a quiet machine.
+const LAST_RESPONSES: Duration = Duration::from_millis(300);
 
-fn with_deployment(world: &World, name: &str, run: fn(&Deployment<'_>) -> Result<()>) -> Result<()> {
-    let (deployment, _) = Deployment::apply(world, &namespace(name), &manifest(SPEC), ROLLOUT)?;
-    run(&deployment)?;
+/// The broker of a deleted pod shuts down cleanly and replicates its whole log first.
+fn pod_deleted(world: &World) -> Result<()> {
+    let deployment = Deployment::start(world, POD_DELETED.name, &steady_leader(SPEC))?;
+    let mut traffic = start_traffic(&deployment)?;
+    let undisturbed = traffic.run_undisturbed()?;
+    let old = deployment.leader(0)?;
+    let deleted = Moment::now();
+    deployment.kubectl(&["delete", "pod", &old.pod, "--wait=false"])?;
+    let new = deployment.wait_new_leader(0, &old, LIMIT)?;
+    log(format_args!("{} was deleted, {} was promoted in epoch {}", old.pod, new.pod, new.epoch));
+    traffic.wait_all_acknowledged_after(Moment::now())?;
+    traffic.wait_more(500)?;
+    let histories = traffic.finish_clean(1000, &[])?;
+    pauses::record_failover("async leader deleted", &histories, &undisturbed, deleted, None);
     deployment.remove()
 }
 
-/// The broker of a deleted pod shuts down cleanly and replicates its whole log first.
-fn pod_deleted(deployment: &Deployment<'_>) -> Result<()> {
-    let options = TrafficOptions { topic: "deleted".into(), ..TrafficOptions::default() };
+fn start_traffic(deployment: &Deployment<'_>) -> Result<Traffic> {
+    let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(deployment, &options)?;
-    traffic.wait_acknowledged(500, Duration::from_secs(60))?;
-    let old = deployment.leader(0)?;
-    let deleted = Moment::now();
-    let namespace = deployment.namespace();
-    deployment.world().cluster().kubectl(&[
-        "--namespace",
-        namespace,
-        "delete",
-        "pod",
-        &old.pod,
-        "--wait=false",
-    ])?;
-    traffic.wait_acknowledged_after(deleted, Duration::from_secs(60))?;
-    let new = deployment.wait_new_leader(0, &old, Duration::from_secs(60))?;
-    log(format_args!("{} was deleted, {} was promoted in epoch {}", old.pod, new.pod, new.epoch));
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 500, Duration::from_secs(60))?;
-    let (report, histories) = traffic.finish(&Options::default())?;
-    ensure_clean(&report, 1000)?;
-    let seen = failover(&histories, deleted);
-    log(format_args!("longest pause {:.2} s", seen.longest_pause.unwrap_or_default().as_secs_f64()));
-    Ok(())
+    traffic.add_measured_producers(deployment, &LANGUAGES)?;
+    Ok(traffic)
 }
 
 /// In mode `Async`, an isolated leader acknowledges messages until its lease ends. These messages must be quarantined.
-fn tail_not_replicated(deployment: &Deployment<'_>) -> Result<()> {
-    let cluster = deployment.world().cluster();
-    let options = TrafficOptions { topic: "unshipped".into(), ..TrafficOptions::default() };
-    deployment.create_topic(&options.topic, 8)?;
+fn tail_not_replicated(world: &World) -> Result<()> {
+    let deployment = Deployment::start(world, TAIL_NOT_REPLICATED.name, SPEC)?;
+    let mut traffic = start_traffic(&deployment)?;
     let old = deployment.leader(0)?;
-    let mut traffic = Traffic::start(deployment, &options)?;
-    let local = TrafficOptions { rate: Some(100), in_flight: 8, ..options };
-    traffic.add_producer_on(deployment, &local, &old.node, &deployment.broker_address(&old.pod)?)?;
-    traffic.wait_acknowledged(300, Duration::from_secs(60))?;
+    let local = TrafficOptions { rate: Some(100), in_flight: 8, ..TrafficOptions::default() };
+    traffic.add_producer_on(&deployment, &local, &old.node, &deployment.broker_address(&old.pod)?)?;
+    let undisturbed = traffic.run_undisturbed()?;
 
-    let connected = Moment::now();
-    cluster.isolate(&old.node)?;
-    let isolated = Moment::now();
-    let new = deployment.wait_new_leader(0, &old, Duration::from_secs(60))?;
-    traffic.wait_acknowledged_after(isolated, Duration::from_secs(60))?;
-    log(format_args!("{} was isolated, {} was promoted in epoch {}", old.pod, new.pod, new.epoch));
-    let late: BTreeSet<String> = traffic.extra_acknowledged_after(connected)?.into_iter().collect();
-    cluster.reconnect(&old.node)?;
-    deployment.wait_healthy(Duration::from_secs(90))?;
-
-    ensure!(!late.is_empty(), "the isolated leader acknowledged nothing, so nothing was tested");
-    // Messages that were in flight meanwhile may be in the quarantined tail, in the new leader's log, or in both.
-    let in_flight = traffic.in_flight_between(connected, isolated)?;
-    let quarantined = late.iter().cloned().chain(in_flight.iter().map(|send| send.id.clone())).collect();
-    let durability = Durability::TailMayBeTruncated { quarantined };
-    let (report, _) = traffic.finish(&Options {
-        durability,
-        leader_lost: vec![connected, isolated],
+    let (isolating, tail) = cut_off_tail(&deployment, &mut traffic, &old.pod)?;
+    traffic.wait_all_acknowledged_after(Moment::now())?;
+    // The old leader quarantines its tail only after it has become a follower.
+    let quarantined = first_answer("the tail to be quarantined", || {
+        let quarantined = quarantined_messages(&deployment)?;
+        ensure!(tail.is_subset(&quarantined), "{} messages are not", tail.difference(&quarantined).count());
+        Ok(quarantined)
+    })?;
+    let (report, histories) = traffic.finish(&Options {
+        durability: Durability::TailMayBeTruncated { quarantined },
+        leader_lost: vec![isolating.start, isolating.end],
         ..Options::default()
     })?;
-    ensure_clean(&report, 300)?;
-    // The old leader's last answers may arrive shortly after it is isolated. Later answers can only come from the new
-    // leader.
-    let by_new = Moment(isolated.0 + Duration::from_millis(300).as_nanos() as u64);
-    let was_lost = |id: &String| report.groups.values().any(|group| group.quarantined.contains(id));
-    let lost = in_flight.iter().find(|send| send.call.completed > Some(by_new) && was_lost(&send.id));
-    ensure!(lost.is_none(), "the new leader acknowledged a message that was never received: {lost:?}");
+    ensure_clean(&report)?;
     let missing: usize = report.groups.values().map(|group| group.quarantined.len()).sum();
-    ensure!(missing > 0, "no message was quarantined, so nothing was tested");
-    let reported = wait_reported(deployment, missing as u64)?;
+    ensure!(missing >= tail.len(), "messages that only the isolated leader had were received");
     log(format_args!(
-        "{} messages acknowledged by the isolated leader, {missing} never received, {reported} records quarantined",
-        late.len()
+        "{} messages acknowledged by the isolated leader, {missing} never received",
+        tail.len()
     ));
-    check_reported(deployment)
+    let event = "async leader cut off";
+    // The last history is that of the producer on the isolated node.
+    let connected = &histories[..histories.len() - 1];
+    pauses::record_failover(event, connected, &undisturbed, isolating.end, None);
+    timing::record_count(
+        event,
+        "lost outside of the isolation",
+        lost_outside(&report, &histories, &isolating),
+        0,
+    );
+    check_reported(&deployment, missing as u64)?;
+    deployment.remove()
 }
 
-/// Waits until the brokers report the quarantined records, and returns their number. The old leader quarantines its
-/// tail only after it has become a follower.
-fn wait_reported(deployment: &Deployment<'_>, missing: u64) -> Result<u64> {
-    let mut reported = 0;
-    wait_until("the brokers to report the quarantined records", Duration::from_secs(30), || {
-        reported = deployment.brokers()?.iter().map(|broker| broker.quarantined_records).sum();
-        Ok((reported < missing)
-            .then(|| format!("{missing} messages are missing, {reported} records are reported")))
+/// Isolates the pod as the leader until another one leads. Returns the time that the isolation took to begin, and the
+/// message ids that the pod has acknowledged alone. A freeze of the machine may use up its lease before it has
+/// acknowledged any, and then it is isolated again.
+fn cut_off_tail(
+    deployment: &Deployment<'_>,
+    traffic: &mut Traffic,
+    pod: &str,
+) -> Result<(Range<Moment>, BTreeSet<String>)> {
+    let cluster = deployment.world().cluster();
+    for _ in 0..3 {
+        let old = deployment.make_leader(pod)?;
+        let sending = Moment::now();
+        wait_for("the local producer to send", || {
+            let is_sending = traffic.acknowledged_locally()?.iter().any(|send| send.call.invoked > sending);
+            Ok((!is_sending).then(|| "it has no new acknowledgement".into()))
+        })?;
+        let connected = Moment::now();
+        cluster.isolate(&old.node)?;
+        let isolated = Moment::now();
+        let new = deployment.wait_new_leader(0, &old, LIMIT)?;
+        traffic.wait_acknowledged_after(isolated, LIMIT)?;
+        log(format_args!("{} was isolated, {} was promoted in epoch {}", old.pod, new.pod, new.epoch));
+        let alone = traffic.acknowledged_locally()?.into_iter().filter(|send| send.call.invoked > isolated);
+        let tail: BTreeSet<_> =
+            alone.filter_map(|send| Some(send.outcome.ok()?.message_id.clone())).collect();
+        cluster.reconnect(&old.node)?;
+        cluster.wait_for_node(&old.node, true, LIMIT)?;
+        deployment.wait_healthy(LIMIT)?;
+        if !tail.is_empty() {
+            return Ok((connected..isolated, tail));
+        }
+    }
+    bail!("the isolated leader acknowledged nothing, so nothing was tested")
+}
+
+/// The message ids in the quarantine files of all brokers.
+fn quarantined_messages(deployment: &Deployment<'_>) -> Result<BTreeSet<String>> {
+    let rows = |arguments: &[&str]| -> Result<Vec<Value>> {
+        let printed = deployment.try_mainstay(&[&["quarantine", "--output=json"], arguments].concat())?;
+        Ok(serde_json::from_str(&printed)?)
+    };
+    let mut ids = Vec::new();
+    for file in rows(&["list"])? {
+        let (name, member, first) = (text(&file["file"]), text(&file["member"]), ids.len());
+        loop {
+            let skip = format!("--skip={}", ids.len() - first);
+            let page = rows(&["show", &name, "--member", &member, &skip, "--limit=1000"])?;
+            if page.is_empty() {
+                break;
+            }
+            ids.extend(page.iter().map(|message| text(&message["message_id"])));
+        }
+    }
+    Ok(ids.into_iter().collect())
+}
+
+/// Counts the quarantined messages that the old leader should have replicated, because it acknowledged them before the
+/// isolation, and those that the new leader has acknowledged to a client that sent them again. Only times tell them
+/// from the rest of the tail, and a slow machine shifts times.
+fn lost_outside(report: &Report, histories: &[History], isolating: &Range<Moment>) -> u64 {
+    let lost: BTreeSet<&String> = report.groups.values().flat_map(|group| &group.quarantined).collect();
+    let count = |history: &History| {
+        let is_local = pauses::client_name(history) == "local";
+        let is_outside =
+            |end: &Moment| *end < isolating.start || (!is_local && end.since(isolating.end) > LAST_RESPONSES);
+        let sends = history.sends.iter().filter(|send| lost.contains(&send.id));
+        sends.filter_map(|send| send.call.completed).filter(is_outside).count() as u64
+    };
+    histories.iter().map(count).sum()
+}
+
+/// Waits until the brokers, a condition, the status of the broker group and an event report the quarantined tail.
+fn check_reported(deployment: &Deployment<'_>, missing: u64) -> Result<()> {
+    first_answer("the quarantined tail to be reported", || {
+        let reported: u64 = deployment.brokers()?.iter().map(|broker| broker.quarantined_records).sum();
+        ensure!(reported >= missing, "{missing} messages are missing, {reported} records are reported");
+        let found = condition(&deployment.get("brokercluster/orders")?, "Quarantined");
+        ensure!(found["status"] == "True", "the BrokerCluster has no condition Quarantined");
+        let listed = &deployment.get("brokergroup/orders-0")?["status"]["quarantined"];
+        ensure!(!listed[0].is_null(), "the BrokerGroup's status lists no quarantined tail");
+        Ok(())
     })?;
-    Ok(reported)
-}
-
-/// Waits until a condition, an event and the status of the broker group report the quarantined tail.
-fn check_reported(deployment: &Deployment<'_>) -> Result<()> {
-    wait_until("the quarantined tail to be reported", Duration::from_secs(30), || {
-        let object = deployment.get("brokercluster/orders")?;
-        if text(&condition(&object, "Quarantined")["status"]) != "True" {
-            return Ok(Some("the BrokerCluster has no condition Quarantined".into()));
-        }
-        let group = deployment.get("brokergroups")?;
-        if group["items"][0]["status"]["quarantined"].as_array().is_none_or(Vec::is_empty) {
-            return Ok(Some("the BrokerGroup's status lists no quarantined tail".into()));
-        }
-        let reported = deployment.events()?.iter().any(|(reason, note)| {
-            reason.to_lowercase().contains("quarantine") || note.to_lowercase().contains("quarantine")
-        });
-        Ok((!reported).then(|| "no event reports it".into()))
-    })
-    .map(drop)
+    deployment.wait_event("Quarantine")
 }

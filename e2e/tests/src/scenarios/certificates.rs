@@ -1,21 +1,19 @@
 //! The Secrets with the certificate of the internal port are damaged, deleted and replaced while messages flow. The
 //! mode is `Async`, where a wrong promotion would cost messages.
 
-use std::time::Duration;
-
-use anyhow::{Result, ensure};
-use mainstay_clusters::wait_until;
+use anyhow::Result;
 use serde_json::json;
 
-use super::{Scenario, Scope};
-use crate::changes::{CHANGE_TIMEOUT, Changes, Restarts};
+use super::{Scenario, Scope, steady_leader};
+use crate::changes::{Changes, Restarts};
 use crate::deployment::Deployment;
+use crate::wait::{LIMIT, wait_for};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "certificates",
     description: "Async, three replicas: the internal certificate and its authority are replaced, and the leader stays",
-    scope: Scope::Measured,
+    scope: Scope::Namespace,
     run,
 };
 
@@ -34,8 +32,8 @@ const MOUNTED: &str = "orders-internal-tls";
 const ISSUED: &str = "orders-internal-issued";
 
 fn run(world: &World) -> Result<()> {
-    let mut changes = Changes::start(world, SCENARIO.name, SPEC)?;
-    let leader = changes.deployment.leader(0)?;
+    let mut changes = Changes::start(world, SCENARIO.name, &steady_leader(SPEC))?;
+    let before = changes.deployment.leadership()?;
     changes.make("mounted Secret damaged", Restarts::None, |deployment| {
         deployment.kubectl(&[
             "patch",
@@ -53,36 +51,24 @@ fn run(world: &World) -> Result<()> {
         put_certificate(deployment, "ours", &format!("orders-peers.{}.svc", deployment.namespace()))?;
         deployment.patch_spec(r#"{"internal": {"secretName": "ours"}}"#)?;
         wait_replaced(deployment, "ours")?;
-        restart_follower(deployment)
+        deployment.restart_follower()
     })?;
-    let now = changes.deployment.leader(0)?;
-    ensure!(now == leader, "the leader was {leader:?}, now it is {now:?}");
+    changes.deployment.ensure_not_deposed("certificates replaced", &before)?;
     changes.finish()
-}
-
-/// Open connections would hide a certificate that others refuse.
-fn restart_follower(deployment: &Deployment<'_>) -> Result<()> {
-    deployment.delete_until_replaced(
-        &format!("pod/{}", deployment.follower()?),
-        &[],
-        Duration::from_secs(60),
-    )?;
-    deployment.wait_healthy(Duration::from_secs(60)).map(drop)
 }
 
 /// An operator that starts without any Secret has to issue a certificate that no broker knows.
 fn lose_secrets(world: &World) -> Result<()> {
-    let mut changes = Changes::start(world, LOST.name, SPEC)?;
-    let leader = changes.deployment.leader(0)?;
+    let mut changes = Changes::start(world, LOST.name, &steady_leader(SPEC))?;
+    let before = changes.deployment.leadership()?;
     changes.make("Secrets deleted without an operator", Restarts::None, |deployment| {
         world.scale_operator(0)?;
         deployment.kubectl(&["delete", "secret", MOUNTED, ISSUED])?;
         world.scale_operator(2)?;
-        deployment.wait_problem("Ready", "Unauthenticated", &[&leader.pod])?;
+        deployment.wait_problem("Ready", "Unauthenticated", &[&before.leader.pod])?;
         deployment.fetch_credentials()
     })?;
-    let now = changes.deployment.leader(0)?;
-    ensure!(now == leader, "the leader was {leader:?}, now it is {now:?}");
+    changes.deployment.ensure_not_deposed("Secrets deleted without an operator", &before)?;
     changes.finish()
 }
 
@@ -100,17 +86,16 @@ pub(super) fn put_certificate(deployment: &Deployment<'_>, secret: &str, dns_nam
 
 fn wait_mounted(deployment: &Deployment<'_>, wanted: &str) -> Result<()> {
     let data = |name| deployment.get(&format!("secret/{name}")).ok().map(|secret| secret["data"].clone());
-    wait_until(&format!("{MOUNTED} to equal {wanted}"), CHANGE_TIMEOUT, || {
+    wait_for(&format!("{MOUNTED} to equal {wanted}"), || {
         let are_equal = data(MOUNTED).is_some_and(|mounted| Some(mounted) == data(wanted));
         Ok((!are_equal).then(|| "they differ".into()))
     })
-    .map(drop)
 }
 
 /// Waits until the command line needs the new certificate, and all brokers work together with it.
 fn wait_replaced(deployment: &mut Deployment<'_>, wanted: &str) -> Result<()> {
     wait_mounted(deployment, wanted)?;
-    ensure!(deployment.brokers().is_err(), "the old files still work");
+    deployment.wait_credentials_refused("certificate")?;
     deployment.fetch_credentials()?;
-    deployment.wait_healthy(Duration::from_secs(60)).map(drop)
+    deployment.wait_healthy(LIMIT).map(drop)
 }

@@ -1,12 +1,10 @@
 //! Topics, consumer groups and users as resources: created, repaired, refused with a reason, and deleted or not.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
-use mainstay_clusters::wait_until;
 
-use super::{ONE_REPLICA, ROLLOUT, Scenario, Scope, manifest, namespace};
+use super::{ONE_REPLICA, Scenario, Scope};
 use crate::deployment::{Deployment, condition, text};
+use crate::wait::wait_for;
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -16,13 +14,11 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-/// Longer than the operator's interval between two comparisons.
-const SOON: Duration = Duration::from_secs(60);
 const SEND: [&str; 4] = ["message", "send", "payments", "hello"];
 
 fn run(world: &World) -> Result<()> {
-    let spec = manifest(&format!("{ONE_REPLICA}  auth: {{enabled: true}}\n"));
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &spec, ROLLOUT)?;
+    let deployment =
+        Deployment::start(world, SCENARIO.name, &format!("{ONE_REPLICA}  auth: {{enabled: true}}\n"))?;
     let example = world.repository().join("examples/declared/payments.yaml");
     deployment.kubectl(&["apply", "--filename", &example.to_string_lossy()])?;
     for object in ["topic/payments", "consumergroup/billing", "user/shop"] {
@@ -36,12 +32,11 @@ fn run(world: &World) -> Result<()> {
     // Nothing tells the operator of this change.
     deployment.mainstay(&["user", "change", "shop", "--new-secret", "--admin"])?;
     refuse_changes(&deployment)?;
-    wait_until("the user to be repaired", SOON, || {
+    wait_for("the user to be repaired", || {
         let rights = deployment.mainstay(&["user", "describe", "shop"])?;
         Ok((!rights.contains("topic:payments")).then_some(rights))
     })?;
-    let received =
-        deployment.mainstay_as(Some(&shop), &["message", "receive", "payments", "--group=billing"])?;
+    let received = deployment.receive(Some(&shop), "payments", "billing")?;
     ensure!(received.contains("hello"), "the refused changes have lost the message: {received}");
 
     delete_objects(&deployment)?;
@@ -60,33 +55,27 @@ fn refuse_changes(deployment: &Deployment<'_>) -> Result<()> {
     // The deletion of a second object for the name must not take the topic of the first one.
     apply(deployment, "Topic", "twin", "{cluster: orders, name: payments, deletionPolicy: Delete}")?;
     wait_reason(deployment, "topic/twin", "NameTaken", "Topic payments")?;
-    deployment.kubectl(&["delete", "topic/twin", "--timeout=60s"])?;
+    deployment.delete(&["topic/twin"])?;
     apply(deployment, "User", "homeless", "{cluster: missing}")?;
     wait_reason(deployment, "user/homeless", "ClusterUnavailable", "no BrokerCluster missing")?;
-    deployment.kubectl(&["delete", "user/homeless", "--timeout=60s"])?;
+    deployment.delete(&["user/homeless"])?;
     apply(deployment, "User", "keyless", "{cluster: orders, secretName: missing}")?;
     wait_reason(deployment, "user/keyless", "SecretUnusable", "Secret missing does not exist")
 }
 
 fn delete_objects(deployment: &Deployment<'_>) -> Result<()> {
     let has = |kind, name| Ok::<_, anyhow::Error>(deployment.mainstay(&[kind, "list"])?.contains(name));
-    deployment.kubectl(&[
-        "delete",
-        "topic/payments",
-        "consumergroup/billing",
-        "user/shop",
-        "--timeout=60s",
-    ])?;
+    deployment.delete(&["topic/payments", "consumergroup/billing", "user/shop"])?;
     ensure!(has("topic", "payments")? && has("group", "billing")?, "the policy Retain has deleted something");
     ensure!(!has("user", "shop")?, "a deleted user still has access");
 
     apply(deployment, "Topic", "payments", "{cluster: orders, queues: 5, deletionPolicy: Delete}")?;
     wait_reason(deployment, "topic/payments", "RefusedByBroker", "")?;
-    deployment.kubectl(&["delete", "topic/payments", "--timeout=60s"])?;
+    deployment.delete(&["topic/payments"])?;
     ensure!(has("topic", "payments")?, "an object that was never in force has deleted the topic");
     apply(deployment, "Topic", "payments", "{cluster: orders, queues: 4, deletionPolicy: Delete}")?;
     wait_reason(deployment, "topic/payments", "AsExpected", "")?;
-    deployment.kubectl(&["delete", "topic/payments", "--timeout=60s"])?;
+    deployment.delete(&["topic/payments"])?;
     ensure!(!has("topic", "payments")?, "the policy Delete has kept the topic");
     Ok(())
 }
@@ -103,10 +92,9 @@ fn patch(deployment: &Deployment<'_>, object: &str, spec: &str) -> Result<()> {
 }
 
 fn wait_reason(deployment: &Deployment<'_>, object: &str, reason: &str, message: &str) -> Result<()> {
-    wait_until(&format!("{object} to say {reason}"), SOON, || {
+    wait_for(&format!("{object} to say {reason}"), || {
         let ready = condition(&deployment.get(object)?, "Ready");
         Ok((ready["reason"] != reason || !text(&ready["message"]).contains(message))
             .then(|| ready.to_string()))
     })
-    .map(drop)
 }

@@ -5,15 +5,14 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
-use mainstay_clusters::{output, wait_until};
+use mainstay_clusters::output;
 
-use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope, THREE_REPLICAS};
 use crate::deployment::Deployment;
 use crate::traffic::{Traffic, TrafficOptions};
+use crate::wait::{timeout_option, wait_for};
 use crate::world::{Registry, SYSTEM, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -53,8 +52,7 @@ fn run(world: &World) -> Result<()> {
 fn install_and_change(world: &World, registry: &Registry) -> Result<()> {
     let (older, values) = (older_chart(world)?, format!("--values={}", registry.values.display()));
     world.install_chart(&older, &values)?;
-    let (mut deployment, _) =
-        Deployment::apply(world, &namespace(SCENARIO.name), &manifest(THREE_REPLICAS), ROLLOUT)?;
+    let mut deployment = Deployment::start(world, SCENARIO.name, THREE_REPLICAS)?;
     let is_pull =
         |(_, note): &(String, String)| note.starts_with("Successfully pulled") && note.contains("/team/");
     ensure!(deployment.events()?.iter().any(is_pull), "no node has pulled the image of the brokers");
@@ -69,8 +67,7 @@ fn install_and_change(world: &World, registry: &Registry) -> Result<()> {
     wait_for_schema(&deployment, Schema::Older)?;
 
     uninstall(world)?;
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 40, ROLLOUT)?;
+    traffic.wait_more(40)?;
     deployment.kubectl(&[
         "apply",
         "--server-side",
@@ -80,9 +77,9 @@ fn install_and_change(world: &World, registry: &Registry) -> Result<()> {
     ])?;
     world.install_chart(&world.chart(), &values)?;
     wait_for_schema(&deployment, Schema::Current)?;
-    deployment.change_spec(r#"{"failover": {"delay": "1s"}}"#, ROLLOUT)?;
+    deployment.change_spec(r#"{"failover": {"delay": "1s"}}"#)?;
     ensure!(deployment.processes()? == before, "brokers have restarted");
-    ensure_clean(&traffic.finish(&Options::default())?.0, 40)?;
+    traffic.finish_clean(40, &[])?;
     deployment.remove()?;
     world.wait_removed()
 }
@@ -103,11 +100,11 @@ enum Schema {
     Current,
 }
 
-fn wait_for_schema(deployment: &Deployment<'_>, expected: Schema) -> Result<Duration> {
+fn wait_for_schema(deployment: &Deployment<'_>, expected: Schema) -> Result<()> {
     let patch = r#"--patch={"spec": {"external": {"type": "LoadBalancer"}}}"#;
     let attempt =
         ["patch", "brokercluster/orders", "--type=merge", "--dry-run=server", "--output=json", patch];
-    wait_until(&format!("the schema to be {expected:?}"), Duration::from_secs(30), || {
+    wait_for(&format!("the schema to be {expected:?}"), || {
         let is_kept = deployment.kubectl(&attempt)?.contains("LoadBalancer");
         let found = if is_kept { Schema::Current } else { Schema::Older };
         Ok((found != expected).then(|| format!("it is {found:?}")))
@@ -118,23 +115,41 @@ fn definitions(world: &World) -> String {
     world.repository().join("crds/yaml").display().to_string()
 }
 
+/// Waits by itself, because `helm uninstall --wait` sometimes gives up on a Deployment that is still terminating.
 fn uninstall(world: &World) -> Result<()> {
-    let uninstall = [
+    let cluster = world.cluster();
+    cluster.helm(&[
         "uninstall",
         "mainstay",
         "--namespace",
         SYSTEM,
-        "--wait",
         "--cascade=foreground",
         "--ignore-not-found",
+    ])?;
+    let kinds = "all,pdb,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings";
+    let list = [
+        "get",
+        kinds,
+        "--namespace",
+        SYSTEM,
+        "--selector=app.kubernetes.io/instance=mainstay",
+        "--output=name",
     ];
-    world.cluster().helm(&uninstall).map(drop)
+    wait_for("the objects of the release to be gone", || {
+        Ok(Some(cluster.kubectl(&list)?).filter(|left| !left.is_empty()))
+    })
 }
 
 fn remove_everything(world: &World) -> Result<()> {
     uninstall(world)?;
     let cluster = world.cluster();
-    cluster.kubectl(&["delete", "--filename", &definitions(world), "--ignore-not-found", "--timeout=60s"])?;
+    cluster.kubectl(&[
+        "delete",
+        "--filename",
+        &definitions(world),
+        "--ignore-not-found",
+        &timeout_option(),
+    ])?;
     let left = cluster.kubectl(&["get", "crds,clusterroles,clusterrolebindings", "--output=name"])?;
     ensure!(!left.contains("mainstay"), "something is left: {left}");
     Ok(())

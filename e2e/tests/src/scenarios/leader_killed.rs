@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, ensure_fast_failover, namespace};
+use super::{Scenario, Scope, namespace};
 use crate::deployment::Deployment;
 use crate::log::log;
-use crate::traffic::{Traffic, TrafficOptions, failover};
+use crate::pauses;
+use crate::traffic::{LANGUAGES, Traffic, TrafficOptions};
+use crate::wait::LIMIT;
 use crate::world::World;
 
 pub(super) const RAFT: Scenario = Scenario {
@@ -26,30 +27,29 @@ pub(super) const SYNC: Scenario = Scenario {
     run: |world| run(world, SYNC.name, "sync.yaml", Duration::from_secs(10)),
 };
 
-/// `limit` is twice the target, so that the test does not fail on a busy machine.
-fn run(world: &World, name: &str, example: &str, limit: Duration) -> Result<()> {
+/// `bound` is for the first acknowledgement after the kill. It is twice the target.
+fn run(world: &World, name: &str, example: &str, bound: Duration) -> Result<()> {
     let example = world.repository().join("examples").join(example);
     let manifest =
         std::fs::read_to_string(&example).with_context(|| format!("read {}", example.display()))?;
-    let (deployment, took) = Deployment::apply(world, &namespace(name), &manifest, ROLLOUT)?;
+    let (deployment, took) = Deployment::apply(world, &namespace(name), &manifest, LIMIT)?;
     log(format_args!("rolled out in {:.1} s", took.as_secs_f64()));
     let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(500, Duration::from_secs(60))?;
+    traffic.add_measured_producers(&deployment, &LANGUAGES)?;
+    let undisturbed = traffic.run_undisturbed()?;
 
     let old = deployment.leader(0)?;
     let killed = deployment.kill(&old.pod)?;
-    traffic.wait_acknowledged_after(killed, Duration::from_secs(30))?;
-    let new = deployment.wait_new_leader(0, &old, Duration::from_secs(30))?;
+    traffic.wait_all_acknowledged_after(killed)?;
+    let new = deployment.wait_new_leader(0, &old, LIMIT)?;
     log(format_args!("the leader was {}, now it is {} in epoch {}", old.pod, new.pod, new.epoch));
     ensure!(new.epoch > old.epoch, "the epoch did not increase: {}, then {}", old.epoch, new.epoch);
 
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 500, Duration::from_secs(60))?;
-    deployment.wait_healthy(Duration::from_secs(90))?;
-    let (report, histories) = traffic.finish(&Options { leader_lost: vec![killed], ..Options::default() })?;
-    ensure_clean(&report, 1000)?;
-    ensure_fast_failover(&failover(&histories, killed), limit)?;
+    traffic.wait_more(500)?;
+    deployment.wait_healthy(LIMIT)?;
+    let histories = traffic.finish_clean(1000, &[killed])?;
+    pauses::record_failover(&name.replace('_', " "), &histories, &undisturbed, killed, Some(bound));
     deployment.remove()
 }

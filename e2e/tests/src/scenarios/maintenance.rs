@@ -1,12 +1,12 @@
 //! Changes that replace pods, or look as if they would, while messages flow.
 
 use anyhow::Result;
-use mainstay_clusters::wait_until;
 
 use super::certificates::put_certificate;
 use super::{Scenario, Scope, THREE_REPLICAS};
-use crate::changes::{CHANGE_TIMEOUT, Changes, Restarts};
+use crate::changes::{Changes, Restarts};
 use crate::deployment::Deployment;
+use crate::wait::{timeout_option, wait_for};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -33,17 +33,16 @@ fn renew_certificate(deployment: &mut Deployment<'_>) -> Result<()> {
     put_certificate(deployment, "for-clients", "orders")?;
     // The kubelet updates the files of a changed pod at once.
     deployment.kubectl(&["annotate", "pods", "--all", "renewed=true"])?;
-    wait_until("all brokers to load the certificate", CHANGE_TIMEOUT, || {
+    wait_for("all brokers to load the certificate", || {
         let logs = deployment.kubectl(&["logs", "--selector=mainstay.dev/cluster=orders", "--tail=-1"])?;
         let loaded = logs.matches("loaded a new certificate for new connections").count();
         Ok((loaded < 3).then(|| format!("{loaded} have")))
     })
-    .map(drop)
 }
 
 fn drain_leader(deployment: &mut Deployment<'_>) -> Result<()> {
     let leader = deployment.leader(0)?;
-    deployment.kubectl(&["drain", &leader.node, "--ignore-daemonsets", "--timeout=120s"])?;
+    deployment.kubectl(&["drain", &leader.node, "--ignore-daemonsets", &timeout_option()])?;
     // Its volume is on that node.
     deployment.wait_problem("Ready", "BrokersNotReady", &[&leader.pod, "unschedulable"])?;
     deployment.kubectl(&["uncordon", &leader.node]).map(drop)

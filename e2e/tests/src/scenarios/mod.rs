@@ -25,17 +25,11 @@ mod upgrade;
 mod volume_changes;
 mod volume_lost;
 
-use std::time::Duration;
+use anyhow::Result;
+use mainstay_checker::timing;
+use mainstay_clusters::Provider;
 
-use anyhow::{Result, ensure};
-use mainstay_checker::Report;
-
-use crate::log::log;
-use crate::traffic::Failover;
 use crate::world::World;
-
-/// Time limit to start a cluster, also on a machine that runs other tests.
-pub(crate) const ROLLOUT: Duration = Duration::from_secs(120);
 
 /// The usual cluster.
 const THREE_REPLICAS: &str = "  replicas: 3\n  storage: {size: 1Gi, whenDeleted: Delete}\n";
@@ -55,8 +49,6 @@ pub struct Scenario {
 pub(crate) enum Scope {
     /// Only its own namespace. It can run in parallel with others.
     Namespace,
-    /// The same, but others would disturb an exact measurement.
-    Measured,
     /// Nodes or the operator, and so all other scenarios.
     Cluster,
 }
@@ -70,6 +62,12 @@ impl Scenario {
     /// Whether it needs [`World::registry`].
     pub fn needs_registry(&self) -> bool {
         self.name == installation::SCENARIO.name
+    }
+
+    /// Why it cannot run on this cluster, if it cannot.
+    pub(crate) fn obstacle(&self, world: &World) -> Option<&'static str> {
+        (self.name == problems::VOLUME_FULL.name && world.cluster().provider() == Provider::Kind)
+            .then_some("the volumes of kind have no size limit, so they cannot be filled")
     }
 
     /// The namespace for the scenario's deployment.
@@ -102,6 +100,7 @@ pub fn all() -> &'static [Scenario] {
         certificates::SCENARIO,
         repairs::SCENARIO,
         problems::SCENARIO,
+        problems::VOLUME_FULL,
         outside::SCENARIO,
         monitoring::SCENARIO,
         declarations::SCENARIO,
@@ -128,6 +127,29 @@ pub fn short() -> Vec<Scenario> {
     all().iter().filter(|scenario| !long.contains(&scenario.name)).copied().collect()
 }
 
+/// The scenarios that record timings.
+#[must_use]
+pub fn timed() -> Vec<Scenario> {
+    vec![
+        leader_killed::RAFT,
+        leader_killed::SYNC,
+        sync_leader_cut_off::SCENARIO,
+        async_promotion::POD_DELETED,
+        async_promotion::TAIL_NOT_REPLICATED,
+        rolling_restart::SCENARIO,
+        scaling::SCENARIO,
+        mode_changes::SCENARIO,
+        group_changes::SCENARIO,
+        volume_changes::SCENARIO,
+        repairs::SCENARIO,
+        token_changed::SCENARIO,
+        certificates::SCENARIO,
+        certificates::LOST,
+        maintenance::SCENARIO,
+        upgrade::SCENARIO,
+    ]
+}
+
 /// A `BrokerCluster` manifest. `spec` is YAML, indented by two spaces.
 pub(crate) fn manifest(spec: &str) -> String {
     format!(
@@ -135,29 +157,8 @@ pub(crate) fn manifest(spec: &str) -> String {
     )
 }
 
-/// Checks that there are no violations, and that enough messages were acknowledged to prove something.
-pub(crate) fn ensure_clean(report: &Report, at_least: u64) -> Result<()> {
-    println!("{report}");
-    ensure!(report.passed(), "the history checker found violations:\n{report}");
-    ensure!(
-        report.acknowledged >= at_least,
-        "only {} sends were acknowledged, expected {at_least}",
-        report.acknowledged
-    );
-    Ok(())
-}
-
-/// Checks that the first acknowledgement after the failure came within `limit`.
-fn ensure_fast_failover(failover: &Failover, limit: Duration) -> Result<Duration> {
-    let took = failover.first_acknowledged.unwrap_or(Duration::MAX);
-    log(format_args!(
-        "first acknowledgement {:.2} s after the failure, longest pause {:.2} s",
-        took.as_secs_f64(),
-        failover.longest_pause.unwrap_or_default().as_secs_f64()
-    ));
-    ensure!(
-        took <= limit,
-        "the first acknowledgement after the failure took {took:?}, the limit is {limit:?}"
-    );
-    Ok(took)
+/// The spec with a failover delay that outlasts a freeze of the machine. In mode `Async`, an unplanned failover would
+/// cost acknowledged messages. A measurement has the machine to itself, and keeps the default.
+fn steady_leader(spec: &str) -> String {
+    if timing::is_measured() { spec.to_owned() } else { format!("{spec}  failover: {{delay: 20s}}\n") }
 }

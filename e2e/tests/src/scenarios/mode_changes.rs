@@ -1,20 +1,18 @@
 //! A group changes its size, its write quorum and its replication mode while messages flow, alone and together. No
 //! broker restarts, and the leader stays.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
-use mainstay_clusters::wait_until;
 
-use super::{ONE_REPLICA, ROLLOUT, Scenario, Scope};
+use super::{ONE_REPLICA, Scenario, Scope, steady_leader};
 use crate::changes::{Changes, Restarts};
 use crate::deployment::Deployment;
-use crate::world::{Precision, World};
+use crate::wait::wait_for;
+use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "mode_changes",
     description: "all four modes, write quorums and sizes follow each other while messages flow: the leader stays",
-    scope: Scope::Measured,
+    scope: Scope::Namespace,
     run,
 };
 
@@ -32,23 +30,17 @@ const CHANGES: [(&str, &str, &str, u32); 9] = [
 ];
 
 fn run(world: &World) -> Result<()> {
-    let mut changes = Changes::start(world, SCENARIO.name, ONE_REPLICA)?;
-    let leader = changes.deployment.leader(0)?;
+    let mut changes = Changes::start(world, SCENARIO.name, &steady_leader(ONE_REPLICA))?;
+    let mut leader = changes.deployment.leader(0)?;
     for (name, spec, mode, write_quorum) in CHANGES {
         changes.make(name, Restarts::None, |deployment| {
             deployment.patch_spec(spec)?;
             deployment.wait_pod_count()
         })?;
         check_status(&changes.deployment, mode, write_quorum).context(name)?;
-        let now = changes.deployment.leader(0)?;
-        // Beside other tests, a leader may be held up for longer than its followers wait.
-        ensure!(
-            now == leader || world.precision == Precision::Rough,
-            "{name}: the leader was {leader:?}, now it is {now:?}"
-        );
+        leader = changes.deployment.record_leader_changes(name, &leader)?;
     }
-    let refusal =
-        changes.deployment.scale(3, ROLLOUT).err().map(|error| format!("{error:#}")).unwrap_or_default();
+    let refusal = changes.deployment.scale(3).err().map(|error| format!("{error:#}")).unwrap_or_default();
     ensure!(refusal.contains("None keeps a single copy"), "a number that does not fit the mode: {refusal}");
     changes.finish()
 }
@@ -57,9 +49,8 @@ fn run(world: &World) -> Result<()> {
 fn check_status(deployment: &Deployment<'_>, mode: &str, write_quorum: u32) -> Result<()> {
     let cluster = &deployment.get("brokercluster/orders")?["status"];
     ensure!(cluster["mode"] == mode, "the cluster was ready in another mode: {cluster}");
-    wait_until("the BrokerGroup to have the voters", Duration::from_secs(10), || {
+    wait_for("the BrokerGroup to have the voters", || {
         let voters = &deployment.get("brokergroup/orders-0")?["status"]["voters"];
         Ok((voters["mode"] != mode || voters["writeQuorum"] != write_quorum).then(|| voters.to_string()))
     })
-    .map(drop)
 }

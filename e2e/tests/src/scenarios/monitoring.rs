@@ -2,18 +2,17 @@
 //! dead letter raises its alert.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
-use mainstay_clusters::wait_until;
 use serde_json::Value;
 
-use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope, THREE_REPLICAS};
 use crate::deployment::{Deployment, text};
 use crate::log::log;
+use crate::pauses::sends_without_stall;
 use crate::prometheus::{Prometheus, items, read_objects};
 use crate::traffic::{Traffic, TrafficOptions};
+use crate::wait::wait_for;
 use crate::world::{SYSTEM, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -33,31 +32,26 @@ const POD_SETTINGS: &str = "  pod:
 ";
 
 fn run(world: &World) -> Result<()> {
-    let spec = manifest(&format!("{THREE_REPLICAS}{POD_SETTINGS}"));
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &spec, ROLLOUT)?;
+    let deployment = Deployment::start(world, SCENARIO.name, &format!("{THREE_REPLICAS}{POD_SETTINGS}"))?;
     let chart = render_chart(world)?;
     let prometheus = Prometheus::start(world, deployment.namespace(), &chart)?;
     let options = TrafficOptions { rate: Some(20), ..TrafficOptions::default() };
     deployment.create_topic(&options.topic, 4)?;
-    let mut traffic = Traffic::start(&deployment, &options)?;
-    let refused = deployment.mainstay(&["message", "send", "orders", "late", "--delay", "1m"]);
-    ensure!(refused.is_err(), "a normal topic has taken a delayed message");
+    let traffic = Traffic::start(&deployment, &options)?;
+    deployment.ensure_rejected(&["message", "send", "orders", "late", "--delay", "1m"], "does not accept")?;
 
     raise_dead_letter_alert(&deployment, &prometheus)?;
     for (name, query) in shipped_queries(&deployment, &chart)? {
         let series = prometheus.wait_answer(&query)?;
         log(format_args!("{name}: {} series, such as {}", series.len(), series[0]));
     }
-    traffic.wait_acknowledged(100, ROLLOUT)?;
-    let (report, _) = traffic.finish(&Options::default())?;
-    ensure_clean(&report, 100)?;
-    prometheus.wait_answer(&format!(
-        r#"sum(mainstay_messages_in_total{{topic="orders"}}) >= {}"#,
-        report.acknowledged
-    ))?;
-    let surplus = prometheus
-        .query(&format!(r#"sum(mainstay_messages_in_total{{topic="orders"}}) > {}"#, report.sent))?;
-    ensure!(surplus.is_empty(), "{} messages were sent, but the brokers count {surplus:?}", report.sent);
+    let histories = traffic.finish_clean(100, &[])?;
+    // The leader that has proposed a message counts it, so a message that outlives its leader is not counted.
+    let (counted, sent) = (sends_without_stall(&histories[0]), histories[0].sends.len());
+    let total = r#"sum(mainstay_messages_in_total{topic="orders"})"#;
+    prometheus.wait_answer(&format!("{total} >= {counted}"))?;
+    let surplus = prometheus.query(&format!("{total} > {sent}"))?;
+    ensure!(surplus.is_empty(), "{sent} messages were sent, but the brokers count {surplus:?}");
     check_json_logs(&deployment)?;
     deployment.remove()
 }
@@ -81,19 +75,22 @@ fn render_chart(world: &World) -> Result<Vec<Value>> {
 fn raise_dead_letter_alert(deployment: &Deployment<'_>, prometheus: &Prometheus<'_>) -> Result<()> {
     deployment.create_topic("poison", 1)?;
     deployment.mainstay(&["group", "create", "picky", "--max-attempts", "1"])?;
-    deployment.mainstay(&["message", "send", "poison", "indigestible"])?;
-    let receive = ["message", "receive", "poison", "--group=picky", "--no-ack", "--invisible=10", "--wait=1"];
-    deployment.mainstay(&receive)?;
+    let send_and_receive = |invisible: &str| {
+        deployment.mainstay(&["message", "send", "poison", "indigestible"])?;
+        deployment.mainstay(&["message", "receive", "poison", "--group=picky", "--no-ack", invisible])
+    };
+    // The alert needs an increase, so Prometheus must see the counter at 0. This message creates the counter, and does
+    // not become a dead letter while the scenario runs.
+    send_and_receive("--invisible=3600")?;
     prometheus
         .wait_answer(r#"count(mainstay_consumer_dead_letters_total{consumer_group="picky"} == 0) == 3"#)?;
     let alert = r#"ALERTS{alertname="MainstayDeadLetters", alertstate="firing", broker_cluster="orders"}"#;
-    wait_until("the alert to fire", Duration::from_secs(60), || {
-        deployment.mainstay(&receive)?;
+    wait_for("the alert to fire", || {
+        send_and_receive("--invisible=10")?;
         let firing = prometheus.query(alert)?;
         firing.iter().for_each(log);
         Ok(firing.is_empty().then(|| "it does not".into()))
     })
-    .map(drop)
 }
 
 /// The queries of the dashboard and of the example for KEDA, the recorded metrics, and the metrics that alerts read.

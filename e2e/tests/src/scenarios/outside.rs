@@ -5,18 +5,17 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
-use mainstay_clusters::{succeeds, wait_until};
+use mainstay_clusters::output;
 use serde_json::{Value, json};
 
-use super::several_groups::groups_in_use;
-use super::{ONE_REPLICA, ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
+use super::several_groups::wait_both_groups_in_use;
+use super::{ONE_REPLICA, Scenario, Scope};
 use crate::deployment::{Deployment, text};
 use crate::log::log;
 use crate::traffic::{Outside, Traffic, TrafficOptions};
+use crate::wait::{LIMIT, wait_for};
 use crate::world::{SYSTEM, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -27,9 +26,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 fn run(world: &World) -> Result<()> {
-    let spec =
-        manifest(&format!("{ONE_REPLICA}  groups: 2\n  external: {{type: ClusterIP, host: 'g{{group}}'}}\n"));
-    let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &spec, ROLLOUT)?;
+    let spec = format!("{ONE_REPLICA}  groups: 2\n  external: {{type: ClusterIP, host: 'g{{group}}'}}\n");
+    let mut deployment = Deployment::start(world, SCENARIO.name, &spec)?;
     let before = deployment.processes()?;
     check_policy(&deployment)?;
     let options = TrafficOptions { rate: Some(5), ..TrafficOptions::default() };
@@ -42,16 +40,16 @@ fn run(world: &World) -> Result<()> {
     deployment.wait_problem("Ready", "NoExternalAddress", &["orders-0-external"])?;
     let nodes = [0, 1].map(|group| assign_load_balancer(&deployment, group));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
-    deployment.wait_ready(ROLLOUT)?;
+    deployment.wait_ready(LIMIT)?;
     exchange(&deployment, "balancers", &nodes, None)?;
-    deployment.change_spec(r#"{"external": {"host": "mq-{group}.example.com", "port": 9000}}"#, ROLLOUT)?;
+    deployment.change_spec(r#"{"external": {"host": "mq-{group}.example.com", "port": 9000}}"#)?;
     exchange(&deployment, "names", &nodes, Some("classic-java4"))?;
     let node_ports = json!({ "external": { "type": "NodePort", "host": nodes[0], "port": null } });
-    deployment.change_spec(&node_ports.to_string(), ROLLOUT)?;
+    deployment.change_spec(&node_ports.to_string())?;
     exchange(&deployment, "node-ports", &[nodes[0].clone(), nodes[0].clone()], None)?;
 
     ensure!(deployment.processes()? == before, "a new address has restarted brokers");
-    ensure_clean(&inside.finish(&Options::default())?.0, 20)?;
+    inside.finish_clean(20, &[])?;
     deployment.remove()
 }
 
@@ -69,9 +67,17 @@ fn assign_load_balancer(deployment: &Deployment<'_>, group: usize) -> Result<Str
     Ok(ip)
 }
 
+/// Whether a client outside can connect. It is an error if socat cannot even try.
 fn reaches(world: &World, address: &str) -> Result<bool> {
     let mut socat = world.cluster().client_command_outside(OsStr::new("socat"))?;
-    Ok(succeeds(socat.args(["-u", "/dev/null", &format!("TCP:{address},connect-timeout=2")])))
+    let Err(error) = output(socat.args(["-u", "/dev/null", &format!("TCP:{address},connect-timeout=2")]))
+    else {
+        return Ok(true);
+    };
+    let no_connection =
+        ["Connection refused", "Connection timed out", "No route to host", "Network is unreachable"];
+    ensure!(no_connection.iter().any(|reason| error.to_string().contains(reason)), error);
+    Ok(false)
 }
 
 /// Sends and receives from outside, by the addresses in the status. `ips` has the IP address for each group.
@@ -88,7 +94,7 @@ fn exchange(
     for (address, ip) in addresses.iter().zip(ips) {
         let (host, port) = address.split_once(':').context("the status has no external address")?;
         hosts += &format!("{ip} {host}\n");
-        wait_until(&format!("{address} to answer"), Duration::from_secs(60), || {
+        wait_for(&format!("{address} to answer"), || {
             Ok((!reaches(deployment.world(), &format!("{ip}:{port}"))?).then(|| "it does not".into()))
         })?;
     }
@@ -100,10 +106,8 @@ fn exchange(
     if let Some(language) = second {
         traffic.add_producer(deployment, &TrafficOptions { language, ..options })?;
     }
-    traffic.wait_acknowledged(40, ROLLOUT)?;
-    ensure_clean(&traffic.finish(&Options::default())?.0, 40)?;
-    ensure!(groups_in_use(deployment, topic, 2)?.len() == 2, "not both groups got messages");
-    Ok(())
+    wait_both_groups_in_use(deployment, topic, 2)?;
+    traffic.finish_clean(40, &[]).map(drop)
 }
 
 /// The local cluster does not enforce policies. So this asks the API server which pods the policy selects.

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use mainstay_checker::{Moment, Options};
-use mainstay_clusters::{output, wait_until};
+use mainstay_checker::Moment;
+use mainstay_clusters::output;
 
-use super::{ROLLOUT, Scenario, Scope, THREE_REPLICAS, ensure_clean, manifest, namespace};
-use crate::changes::CHANGE_TIMEOUT;
+use super::{Scenario, Scope, THREE_REPLICAS, steady_leader};
 use crate::deployment::{Deployment, condition};
 use crate::traffic::{Traffic, TrafficOptions};
+use crate::wait::{LIMIT, first_answer, wait_for};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -42,7 +42,12 @@ impl<'a> Plugin<'a> {
         Ok(Self { deployment, folder })
     }
 
+    /// Runs the command until it succeeds.
     fn run(&self, line: &str) -> Result<String> {
+        first_answer(&format!("`kubectl mainstay {line}` to succeed"), || self.run_once(line))
+    }
+
+    fn run_once(&self, line: &str) -> Result<String> {
         let mut kubectl = self.deployment.world().cluster().kubectl_command();
         kubectl.env("PATH", &self.folder).current_dir(&self.folder).arg("mainstay").args(line.split(' '));
         output(kubectl.args(["-n", self.deployment.namespace()]))
@@ -50,20 +55,23 @@ impl<'a> Plugin<'a> {
 }
 
 fn run(world: &World) -> Result<()> {
-    let spec = manifest(&format!("{THREE_REPLICAS}{SPEC}"));
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &spec, ROLLOUT)?;
+    let deployment =
+        Deployment::start(world, SCENARIO.name, &steady_leader(&format!("{THREE_REPLICAS}{SPEC}")))?;
     let plugin = Plugin::install(&deployment)?;
     for line in ["topic create orders", "topic create notes", "message send notes hello"] {
         plugin.run(line)?;
     }
-    ensure!(plugin.run("message receive notes --group readers")?.contains("hello"), "the message is missing");
+    wait_for("the message", || {
+        Ok(Some(plugin.run("message receive notes --group readers")?)
+            .filter(|found| !found.contains("hello")))
+    })?;
     let options = TrafficOptions {
         rate: Some(20),
         user: Some(deployment.administrator()?),
         ..TrafficOptions::default()
     };
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(20, ROLLOUT)?;
+    traffic.wait_acknowledged(20, LIMIT)?;
 
     let leader = promote(&plugin)?;
     check_report(&plugin)?;
@@ -71,20 +79,25 @@ fn run(world: &World) -> Result<()> {
     restart_after_a_pause(&plugin)?;
     let stopped = Moment::now();
     hibernate(&plugin)?;
-    traffic.wait_acknowledged_after(Moment::now(), ROLLOUT)?;
-    ensure_clean(&traffic.finish(&Options { leader_lost: vec![stopped], ..Options::default() })?.0, 100)?;
+    traffic.wait_acknowledged_after(Moment::now(), LIMIT)?;
+    traffic.finish_clean(100, &[stopped])?;
     deployment.remove()
 }
 
 /// Returns the new leader.
 fn promote(plugin: &Plugin<'_>) -> Result<String> {
     let follower = plugin.deployment.follower()?;
-    plugin.run(&format!("promote {follower}"))?;
-    let status = plugin.run("status")?;
-    println!("$ kubectl mainstay status\n{status}");
     let leads = |line: &str| line.trim_start().starts_with(&follower) && line.contains("Leader");
+    let status = first_answer(&format!("{follower} to lead"), || {
+        plugin.run_once(&format!("promote {follower}"))?;
+        let status = plugin.run_once("status")?;
+        ensure!(status.lines().any(leads), "{status}");
+        Ok(status)
+    })?;
+    println!("$ kubectl mainstay status\n{status}");
+    // The operator tells a transfer from a failover by its memory of the request.
     ensure!(
-        status.lines().any(leads) && !status.contains("Last failover"),
+        !status.contains("Last failover") || plugin.deployment.operator_was_interrupted(),
         "this is no planned change: {status}"
     );
     Ok(follower)
@@ -94,15 +107,15 @@ fn fence(plugin: &Plugin<'_>, leader: &str) -> Result<()> {
     let deployment = plugin.deployment;
     plugin.run(&format!("fence {leader}"))?;
     deployment.wait_problem("Ready", "Fenced", &[&format!("{leader} is fenced")])?;
-    deployment.delete_until_replaced(&format!("pod/{leader}"), &[], ROLLOUT)?;
-    wait_until("the new pod to be fenced", ROLLOUT, || {
+    deployment.delete_until_replaced(&format!("pod/{leader}"), &[])?;
+    wait_for("the new pod to be fenced", || {
         let log = deployment.kubectl(&["logs", leader]).unwrap_or_default();
         Ok((!log.contains("fenced by an administrator; not starting")).then_some(log))
     })?;
     plugin.run("message send notes meanwhile")?;
     println!("$ kubectl mainstay status\n{}", plugin.run("status")?);
     plugin.run(&format!("fence {leader} off"))?;
-    deployment.wait_ready(CHANGE_TIMEOUT).map(drop)
+    deployment.wait_ready(LIMIT).map(drop)
 }
 
 fn restart_after_a_pause(plugin: &Plugin<'_>) -> Result<()> {
@@ -114,10 +127,10 @@ fn restart_after_a_pause(plugin: &Plugin<'_>) -> Result<()> {
     let template = deployment.get("statefulset/orders-0")?["spec"]["template"].to_string();
     ensure!(!template.contains("restart-at"), "the restart has begun during the pause");
     plugin.run("pause off")?;
-    wait_until("all brokers to restart", CHANGE_TIMEOUT, || {
+    wait_for("all brokers to restart", || {
         Ok((!deployment.processes()?.is_disjoint(&before)).then(|| "some have not".into()))
     })?;
-    deployment.wait_ready(CHANGE_TIMEOUT).map(drop)
+    deployment.wait_ready(LIMIT).map(drop)
 }
 
 fn hibernate(plugin: &Plugin<'_>) -> Result<()> {
@@ -126,14 +139,14 @@ fn hibernate(plugin: &Plugin<'_>) -> Result<()> {
     deployment.wait_problem("Ready", "Hibernated", &["have stopped"])?;
     ensure!(deployment.processes()?.is_empty(), "pods are left");
     plugin.run("hibernate off")?;
-    deployment.wait_ready(CHANGE_TIMEOUT)?;
+    deployment.wait_ready(LIMIT)?;
     let quarantined = condition(&deployment.get("brokercluster/orders")?, "Quarantined");
     ensure!(quarantined.is_null(), "the hibernation has cost messages: {quarantined}");
     Ok(())
 }
 
 fn check_report(plugin: &Plugin<'_>) -> Result<()> {
-    plugin.run("report")?;
+    plugin.run_once("report")?;
     let mut report = String::new();
     for file in fs::read_dir(plugin.folder.join("mainstay-report"))? {
         report += &fs::read_to_string(file?.path())?;

@@ -6,28 +6,42 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use mainstay_checker::{Moment, Options};
-use mainstay_clusters::{Provider, SMALL_STORAGE_CLASS, wait_until};
+use mainstay_checker::Moment;
+use mainstay_clusters::SMALL_STORAGE_CLASS;
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope};
 use crate::deployment::{Deployment, text};
-use crate::log::log;
+use crate::sigkill;
 use crate::traffic::{Traffic, TrafficOptions};
+use crate::wait::{LIMIT, timeout_option, wait_for};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "problems",
-    description: "the status names replicas on one node, a full volume, and the last words of a broker",
+    description: "the status names replicas on one node, the last words of a broker, and a copy that is needed",
     scope: Scope::Namespace,
     run,
+};
+
+pub(super) const VOLUME_FULL: Scenario = Scenario {
+    name: "volume_full",
+    description: "the status names a full volume, and messages flow again when there is space",
+    scope: Scope::Namespace,
+    run: fill_volumes,
 };
 
 /// More than a small volume holds.
 const FILLER_BYTES: u64 = 1 << 30;
 
 fn run(world: &World) -> Result<()> {
-    let is_local = world.cluster().provider() == Provider::Local;
-    let class = if is_local { SMALL_STORAGE_CLASS } else { "null" };
+    let mut deployment = start_on_one_node(world, SCENARIO.name, "null")?;
+    deployment.wait_problem("FailoverReady", "SameNode", &[&world.cluster().nodes()[0]])?;
+    damage_volume(&deployment)?;
+    scale_down_to_damaged(&mut deployment)?;
+    deployment.remove()
+}
+
+fn start_on_one_node<'w>(world: &'w World, scenario: &str, class: &str) -> Result<Deployment<'w>> {
     let spec = format!(
         "  replicas: 3
   replication: {{mode: Sync}}
@@ -37,32 +51,25 @@ fn run(world: &World) -> Result<()> {
 ",
         world.cluster().nodes()[0]
     );
-    let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(&spec), ROLLOUT)?;
-    deployment.wait_problem("FailoverReady", "SameNode", &[&world.cluster().nodes()[0]])?;
-    if is_local {
-        fill_volumes(&deployment)?;
-        damage_volume(&deployment)?;
-        scale_down_to_damaged(&mut deployment)?;
-    } else {
-        log("volumes are neither filled nor damaged: only those of the local Kubernetes are within reach");
-    }
-    deployment.remove()
+    Deployment::start(world, scenario, &spec)
 }
 
-fn fill_volumes(deployment: &Deployment<'_>) -> Result<()> {
+fn fill_volumes(world: &World) -> Result<()> {
+    let deployment = start_on_one_node(world, VOLUME_FULL.name, SMALL_STORAGE_CLASS)?;
     let options = TrafficOptions { rate: Some(50), ..TrafficOptions::default() };
     deployment.create_topic(&options.topic, 4)?;
-    let mut traffic = Traffic::start(deployment, &options)?;
-    traffic.wait_acknowledged(100, ROLLOUT)?;
+    let mut traffic = Traffic::start(&deployment, &options)?;
+    traffic.wait_acknowledged(100, LIMIT)?;
     // All small volumes share one file system.
-    let filler = volume(deployment, "orders-0-0")?.with_file_name("filler");
+    let filler = local_volume(&deployment, "orders-0-0")?.with_file_name("filler");
     let reported = fill(&filler)
         .and_then(|()| deployment.wait_problem("Writable", "NotEnoughDiskSpace", &["orders-0-"]));
     fs::remove_file(filler)?;
     reported?;
-    traffic.wait_acknowledged_after(Moment::now(), ROLLOUT)?;
-    deployment.kubectl(&["wait", "--for=condition=Writable", "brokercluster/orders"])?;
-    ensure_clean(&traffic.finish(&Options::default())?.0, 100)
+    traffic.wait_acknowledged_after(Moment::now(), LIMIT)?;
+    deployment.kubectl(&["wait", "--for=condition=Writable", "brokercluster/orders", &timeout_option()])?;
+    traffic.finish_clean(100, &[])?;
+    deployment.remove()
 }
 
 fn fill(file: &Path) -> Result<()> {
@@ -72,7 +79,9 @@ fn fill(file: &Path) -> Result<()> {
 }
 
 fn damage_volume(deployment: &Deployment<'_>) -> Result<()> {
-    fs::write(volume(deployment, "orders-0-0")?.join("node"), "nonsense")?;
+    // The broker's own view of its volume is the same with every provider.
+    let pids = sigkill::processes(&deployment.uid("pod/orders-0-0")?, "mainstay-broker")?;
+    fs::write(format!("/proc/{}/root/var/lib/mainstay/node", pids[0]), "nonsense")?;
     deployment.kill("orders-0-0")?;
     deployment.wait_problem("Ready", "BrokersNotReady", &["orders-0-0", "has stopped", "damaged"])
 }
@@ -80,7 +89,7 @@ fn damage_volume(deployment: &Deployment<'_>) -> Result<()> {
 /// The good copies stay, although the spec asks for the first broker alone.
 fn scale_down_to_damaged(deployment: &mut Deployment<'_>) -> Result<()> {
     deployment.patch_spec(r#"{"replicas": 1, "replication": {"mode": "None"}}"#)?;
-    wait_until("the reason of the delay", ROLLOUT, || {
+    wait_for("the reason of the delay", || {
         let is_reported =
             deployment.events()?.iter().any(|(_, note)| note.contains("the copy of orders-0-0 is needed"));
         Ok((!is_reported).then(|| "no event has it".into()))
@@ -89,8 +98,8 @@ fn scale_down_to_damaged(deployment: &mut Deployment<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The folder on this machine behind the volume of a pod.
-fn volume(deployment: &Deployment<'_>, pod: &str) -> Result<PathBuf> {
+/// The folder on this machine behind the volume of a pod in the local Kubernetes.
+fn local_volume(deployment: &Deployment<'_>, pod: &str) -> Result<PathBuf> {
     let name = text(&deployment.get(&format!("pvc/data-{pod}"))?["spec"]["volumeName"]);
     Ok(text(&deployment.get(&format!("pv/{name}"))?["spec"]["local"]["path"]).into())
 }

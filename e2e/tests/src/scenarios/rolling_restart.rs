@@ -1,15 +1,15 @@
 //! A changed setting replaces all pods, one after the other, while official clients of several languages send. Within
 //! half a minute, every pod has another address. Most clients do not ask DNS again before that.
 
-use std::slice;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use mainstay_checker::{Moment, Options, longest_pause};
+use anyhow::{Result, ensure};
+use mainstay_checker::Moment;
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope};
 use crate::deployment::Deployment;
 use crate::log::log;
+use crate::pauses;
 use crate::traffic::{Traffic, TrafficOptions};
 use crate::world::World;
 
@@ -33,7 +33,7 @@ const LANGUAGES: [&str; 4] = ["java", "node", "go", "classic-java4"];
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
 fn run(world: &World) -> Result<()> {
-    let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
+    let mut deployment = Deployment::start(world, SCENARIO.name, SPEC)?;
     let options = TrafficOptions { rate: Some(50), ..TrafficOptions::default() };
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
@@ -46,24 +46,12 @@ fn run(world: &World) -> Result<()> {
     }
 
     let before = deployment.processes()?;
-    let took = deployment.change_spec(CHANGE, Duration::from_secs(240))?;
+    let took = deployment.change_spec(CHANGE)?;
     let after = deployment.processes()?;
     ensure!(before.len() == 3 && before.is_disjoint(&after), "not all pods were replaced");
     log(format_args!("all pods were replaced in {:.1} s", took.as_secs_f64()));
-    traffic.wait_all_acknowledged_after(Moment::now(), Duration::from_secs(60))?;
+    traffic.wait_all_acknowledged_after(Moment::now())?;
 
-    let (report, histories) = traffic.finish(&Options::default())?;
-    ensure_clean(&report, 500)?;
-    let mut too_long = Vec::new();
-    for history in histories.iter().filter(|history| !history.sends.is_empty()) {
-        let name = &history.client.name;
-        let pause = longest_pause(slice::from_ref(history)).context("a client has sent one message only")?;
-        let reported = format!("{name}: longest pause {:.2} s", pause.length().as_secs_f64());
-        log(&reported);
-        if pause.length() >= LONGEST_PAUSE {
-            too_long.push(reported);
-        }
-    }
-    ensure!(too_long.is_empty(), "clients were cut off: {}", too_long.join("; "));
+    pauses::record_run("rolling restart, rare sends", &traffic.finish_clean(500, &[])?, LONGEST_PAUSE);
     deployment.remove()
 }

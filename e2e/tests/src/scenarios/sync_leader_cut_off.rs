@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::{Moment, Options};
+use mainstay_checker::{Moment, Send, timing};
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, ensure_fast_failover, manifest, namespace};
+use super::{Scenario, Scope};
 use crate::deployment::{Deployment, Leader};
 use crate::log::log;
-use crate::traffic::{Traffic, TrafficOptions, failover};
+use crate::pauses;
+use crate::traffic::{LANGUAGES, Traffic, TrafficOptions};
+use crate::wait::LIMIT;
 use crate::world::{SYSTEM, World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -24,43 +26,55 @@ const SPEC: &str = "  replicas: 3
   flush: {type: Sync, timeout: 5s}
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
-/// Includes the 6 s after which the other operator takes over.
-const LIMIT: Duration = Duration::from_secs(10);
+const EVENT: &str = "sync leader cut off";
+/// The bound for the first acknowledgement. It includes the 6 s after which the other operator takes over.
+const FAILOVER: Duration = Duration::from_secs(10);
+/// A message that was replicated just before the node was isolated may be acknowledged this long after it.
+const LAST_RESPONSES: Duration = Duration::from_millis(300);
 
 fn run(world: &World) -> Result<()> {
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
+    let deployment = Deployment::start(world, SCENARIO.name, SPEC)?;
     let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let old = lead_beside_active_operator(&deployment)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
+    traffic.add_measured_producers(&deployment, &LANGUAGES)?;
     // This producer runs on the leader's node and knows only the leader, so it stays connected.
     let local = TrafficOptions { rate: Some(20), in_flight: 4, ..options };
     let address = deployment.broker_address(&old.pod)?;
     traffic.add_producer_on(&deployment, &local, &old.node, &address)?;
-    traffic.wait_acknowledged(500, Duration::from_secs(60))?;
+    let undisturbed = traffic.run_undisturbed()?;
+    // A freeze may have caused an election while the clients started.
+    let old = deployment.make_leader(&old.pod)?;
 
     // On a busy machine the isolation takes a while to begin, and the leader acknowledges until then.
     let connected = Moment::now();
     world.cluster().isolate(&old.node)?;
     let isolated = Moment::now();
     log(format_args!("isolating {} took {:?}", old.node, isolated.since(connected)));
-    traffic.wait_acknowledged_after(isolated, Duration::from_secs(40))?;
-    let new = deployment.wait_new_leader(0, &old, Duration::from_secs(40))?;
+    traffic.wait_acknowledged_after(isolated, LIMIT)?;
+    let new = deployment.wait_new_leader(0, &old, LIMIT)?;
     log(format_args!("the leader was {}, now it is {} in epoch {}", old.pod, new.pod, new.epoch));
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 500, Duration::from_secs(60))?;
+    traffic.wait_more(500)?;
 
-    // A message that was replicated just before the node was isolated may be acknowledged just after it.
-    let last_answers = Moment(isolated.0 + Duration::from_millis(300).as_nanos() as u64);
-    let wrong = traffic.extra_acknowledged_after(last_answers)?;
+    let acknowledged = traffic.acknowledged_locally()?;
+    let wrong: Vec<_> = acknowledged.iter().filter(|send| send.call.invoked > isolated).collect();
     ensure!(wrong.is_empty(), "the isolated leader acknowledged {} messages: {wrong:?}", wrong.len());
+    let is_late = |send: &&Send| send.call.completed.is_some_and(|end| end.since(isolated) >= LAST_RESPONSES);
+    timing::record_count(
+        EVENT,
+        "late responses of the old leader",
+        acknowledged.iter().filter(is_late).count() as u64,
+        0,
+    );
 
     world.cluster().reconnect(&old.node)?;
-    deployment.wait_healthy(Duration::from_secs(90))?;
-    let (report, histories) =
-        traffic.finish(&Options { leader_lost: vec![connected, isolated], ..Options::default() })?;
-    ensure_clean(&report, 1000)?;
-    ensure_fast_failover(&failover(&histories[..1], isolated), LIMIT)?;
+    traffic.wait_all_acknowledged_after(isolated)?;
+    world.cluster().wait_for_node(&old.node, true, LIMIT)?;
+    deployment.wait_healthy(LIMIT)?;
+    let histories = traffic.finish_clean(1000, &[connected, isolated])?;
+    // The last history is that of the producer on the isolated node.
+    pauses::record_failover(EVENT, &histories[..histories.len() - 1], &undisturbed, isolated, Some(FAILOVER));
     deployment.remove()
 }
 
@@ -68,16 +82,10 @@ fn run(world: &World) -> Result<()> {
 fn lead_beside_active_operator(deployment: &Deployment<'_>) -> Result<Leader> {
     let world = deployment.world();
     let node_name = "--output=jsonpath={.spec.nodeName}";
-    let operator = world.lease_holder()?;
+    let operator = world.active_operator()?;
     let node = world.cluster().kubectl(&["--namespace", SYSTEM, "get", "pod", &operator, node_name])?;
-    let leader = deployment.leader(0)?;
-    if leader.node == node {
-        return Ok(leader);
-    }
     let on_node = format!("--field-selector=spec.nodeName={node}");
     let pods = deployment.kubectl(&["get", "pods", &on_node, "--output=name"])?;
-    let pod = pods.trim().strip_prefix("pod/").with_context(|| format!("no broker runs on {node}"))?;
-    let promote = format!("mainstay.dev/promote={pod}@{}", leader.epoch);
-    deployment.kubectl(&["annotate", "brokercluster/orders", &promote])?;
-    deployment.wait_new_leader(0, &leader, ROLLOUT)
+    let pod = pods.lines().find_map(|line| line.strip_prefix("pod/"));
+    deployment.make_leader(pod.with_context(|| format!("no broker runs on {node}"))?)
 }

@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use mainstay_checker::{Options, longest_pause};
-use mainstay_clusters::wait_until;
-use serde_json::Value;
+use anyhow::{Result, ensure};
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope, steady_leader};
 use crate::deployment::Deployment;
+use crate::pauses;
 use crate::traffic::{Traffic, TrafficOptions};
+use crate::wait::{LIMIT, first_answer};
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -25,40 +24,30 @@ const SPEC: &str = "  replicas: 3
   internal: {authentication: Token}
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
-/// The tolerance of all scenarios that run beside others.
+const EVENT: &str = "token changed";
+/// The longest time that the producer may be without an acknowledgement.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 fn run(world: &World) -> Result<()> {
-    let (deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest(SPEC), ROLLOUT)?;
+    let deployment = Deployment::start(world, SCENARIO.name, &steady_leader(SPEC))?;
     let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(200, Duration::from_secs(60))?;
-    let leader = deployment.leader(0)?;
+    traffic.wait_acknowledged(200, LIMIT)?;
+    let leadership = deployment.leadership()?;
 
-    let token =
-        || -> Result<Value> { Ok(deployment.get("secret/orders-internal")?["data"]["token"].clone()) };
+    let token = || deployment.secret_entry("orders-internal", "token");
     let before = token()?;
     deployment.kubectl(&["delete", "--wait=false", "secret", "orders-internal"])?;
-    wait_until("the same token to return", Duration::from_secs(30), || {
-        Ok((token().ok().as_ref() != Some(&before)).then(|| "it is missing, or another one".into()))
-    })?;
+    // The operator restores the token from its memory.
+    let is_same = first_answer("the Secret to return", token)? == before;
+    ensure!(is_same || deployment.operator_was_interrupted(), "the Secret has returned with another token");
 
     let change = r#"{"stringData": {"token": "changed-by-hand"}}"#;
     deployment.kubectl(&["patch", "secret", "orders-internal", "--patch", change])?;
-    deployment.delete_until_replaced(
-        &format!("pod/{}", deployment.follower()?),
-        &[],
-        Duration::from_secs(60),
-    )?;
-    deployment.wait_healthy(Duration::from_secs(60))?;
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 200, Duration::from_secs(60))?;
-    let now = deployment.leader(0)?;
-    ensure!(now == leader, "the leader was {leader:?}, now it is {now:?}");
-    let (report, histories) = traffic.finish(&Options::default())?;
-    ensure_clean(&report, 400)?;
-    let pause = longest_pause(&histories).context("only one message was sent")?.length();
-    ensure!(pause < LONGEST_PAUSE, "the producer paused for {pause:?}");
+    deployment.restart_follower()?;
+    traffic.wait_more(200)?;
+    deployment.ensure_not_deposed(EVENT, &leadership)?;
+    pauses::record_run(EVENT, &traffic.finish_clean(400, &[])?, LONGEST_PAUSE);
     deployment.remove()
 }

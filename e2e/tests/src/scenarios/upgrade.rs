@@ -1,9 +1,11 @@
 //! A cluster of the previous version gets the new operator, the new image, and then mutual TLS, while messages flow.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::{Scenario, Scope, THREE_REPLICAS};
-use crate::changes::{CHANGE_TIMEOUT, Changes, LANGUAGES, Restarts};
+use crate::changes::{Changes, Restarts};
+use crate::traffic::LANGUAGES;
+use crate::wait::LIMIT;
 use crate::world::World;
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -24,13 +26,14 @@ fn run(world: &World) -> Result<()> {
         // Only the new operator can report on this generation of the spec.
         deployment.patch_spec(r#"{"internal": null}"#)
     })?;
+    // Only the new operator makes a NetworkPolicy.
+    changes.deployment.admit_command_line()?;
     changes.spec("image, from the previous version", Restarts::All, r#"{"image": "mainstay-broker:dev"}"#)?;
     // Brokers of the previous version close their port before the Service has left them out.
     changes.excuse("pinned");
     changes.spec("token to mutual TLS", Restarts::All, r#"{"internal": {"authentication": "MutualTls"}}"#)?;
-    let refusal = changes.deployment.brokers().err().map(|error| format!("{error:#}")).unwrap_or_default();
-    ensure!(refusal.contains("needs a certificate"), "the token is not refused: {refusal}");
+    changes.deployment.wait_credentials_refused("needs a certificate")?;
     changes.deployment.fetch_credentials()?;
-    changes.deployment.wait_healthy(CHANGE_TIMEOUT)?;
+    changes.deployment.wait_healthy(LIMIT)?;
     changes.finish()
 }

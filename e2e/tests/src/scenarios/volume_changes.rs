@@ -13,7 +13,7 @@ use crate::world::World;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "volume_changes",
     description: "volumes that cannot grow move to another storage class one by one, and grow there",
-    scope: Scope::Measured,
+    scope: Scope::Namespace,
     run,
 };
 

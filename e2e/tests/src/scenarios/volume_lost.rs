@@ -1,15 +1,13 @@
 //! A follower loses its volume while messages flow. Its pod comes back as a new node, and the operator replaces the
 //! lost node by it. Then the leader is killed, so the new node must have the acknowledged messages.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Options;
 
-use super::{ROLLOUT, Scenario, Scope, ensure_clean, manifest, namespace};
+use super::{Scenario, Scope};
 use crate::deployment::{Deployment, text};
 use crate::log::log;
 use crate::traffic::{Traffic, TrafficOptions};
+use crate::wait::{LIMIT, first_answer};
 use crate::world::World;
 
 pub(super) const RAFT: Scenario = Scenario {
@@ -34,9 +32,6 @@ const SYNC_PAIR_SPEC: &str = "  replicas: 2
   replication: {mode: Sync, minInSync: 2}
   storage: {size: 1Gi, whenDeleted: Delete}
 ";
-/// Time limit for the replacement: the new pod and volume, the time that the operator waits, catching up, and the
-/// change.
-const REPLACED: Duration = Duration::from_secs(180);
 
 /// How the new node becomes a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,42 +41,35 @@ enum Replacement {
 }
 
 fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Result<()> {
-    let (deployment, _) = Deployment::apply(world, &namespace(name), &manifest(spec), ROLLOUT)?;
+    let deployment = Deployment::start(world, name, spec)?;
     let options = TrafficOptions::default();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(500, Duration::from_secs(60))?;
+    traffic.wait_acknowledged(500, LIMIT)?;
 
     let leader = deployment.leader(0)?;
-    let members = deployment.members()?;
-    let follower = members
-        .iter()
-        .find(|member| member.part == "voter" && !member.leads)
-        .with_context(|| format!("the group has no follower: {members:?}"))?;
-    let pod = follower.member.clone().with_context(|| format!("a follower has no name: {members:?}"))?;
-    let old = follower.node_id.clone().with_context(|| format!("{pod} has no node id"))?;
+    let (pod, old) = first_answer("a follower", || {
+        let members = deployment.members()?;
+        let mut voters = members.iter().filter(|member| member.part == "voter");
+        let follower = voters.find(|member| member.member.as_ref() != Some(&leader.pod));
+        let named = follower.and_then(|member| member.member.clone().zip(member.node_id.clone()));
+        named.with_context(|| format!("no follower has a name and a node id: {members:?}"))
+    })?;
     deployment.lose_volume(&pod)?;
-    let took = deployment.wait_replaced(&pod, &old, REPLACED)?;
+    let took = deployment.wait_replaced(&pod, &old)?;
     log(format_args!("{pod} was replaced by a new node after {:.1} s", took.as_secs_f64()));
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 500, Duration::from_secs(90))?;
+    traffic.wait_more(500)?;
     check_reported(&deployment, replacement)?;
 
-    let before = deployment.leader(0)?;
-    ensure!(
-        before.pod != pod,
-        "{pod} has become the leader in place of {}, so nothing was tested",
-        leader.pod
-    );
+    // After a freeze, the new node may have won an election, and its death would prove nothing.
+    let before = deployment.make_leader(&leader.pod)?;
     let killed = deployment.kill(&before.pod)?;
-    traffic.wait_acknowledged_after(killed, Duration::from_secs(90))?;
-    let new = deployment.wait_new_leader(0, &before, Duration::from_secs(60))?;
+    traffic.wait_acknowledged_after(killed, LIMIT)?;
+    let new = deployment.wait_new_leader(0, &before, LIMIT)?;
     log(format_args!("{} was killed, the new leader is {} in epoch {}", before.pod, new.pod, new.epoch));
-    let so_far = traffic.acknowledged()?;
-    traffic.wait_acknowledged(so_far + 500, Duration::from_secs(90))?;
-    deployment.wait_healthy(Duration::from_secs(90))?;
-    let (report, _) = traffic.finish(&Options { leader_lost: vec![killed], ..Options::default() })?;
-    ensure_clean(&report, 1500)?;
+    traffic.wait_more(500)?;
+    deployment.wait_healthy(LIMIT)?;
+    traffic.finish_clean(1500, &[killed])?;
     deployment.remove()
 }
 
@@ -103,7 +91,5 @@ fn check_reported(deployment: &Deployment<'_>, replacement: Replacement) -> Resu
         ensure!((nodes, copies) == (2, Some(2)), "the forced membership in the status is {forced}");
         log(format_args!("membership {} was forced: {}", forced["version"], text(&forced["reason"])));
     }
-    let events = deployment.events()?;
-    ensure!(events.iter().any(|(reason, _)| reason == expected), "there is no event {expected}: {events:?}");
-    Ok(())
+    deployment.wait_event(expected)
 }

@@ -12,9 +12,7 @@ use mainstay_clusters::wait_until;
 
 use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
-
-/// How long a client may try to start. On a busy machine, the Java client can need over 30 s for one attempt.
-pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
+use crate::wait::{LIMIT, wait_for};
 
 /// A process with one test client.
 #[derive(Debug)]
@@ -93,7 +91,7 @@ impl Client {
                 "--name",
                 &name,
             ])
-            .args(["--start-timeout", &START_TIMEOUT.as_secs().to_string()])
+            .args(["--start-timeout", &LIMIT.as_secs().to_string()])
             .args(arguments)
             .arg("--history")
             .arg(&history);
@@ -111,12 +109,11 @@ impl Client {
 
     /// Waits until the client has loaded its library, which takes seconds.
     fn wait_started(&mut self) -> Result<()> {
-        wait_until(&format!("{} to start", self.name), START_TIMEOUT, || {
+        wait_for(&format!("{} to start", self.name), || {
             ensure!(self.is_running()?, "{} ended: {}", self.name, self.log_end());
             let started = std::fs::metadata(&self.history).is_ok_and(|file| file.len() > 0);
             Ok((!started).then(|| "its history is empty".into()))
         })
-        .map(drop)
     }
 
     pub(super) fn is_running(&mut self) -> Result<bool> {
@@ -164,7 +161,7 @@ impl Client {
         if self.is_running()? {
             terminate(&self.child)?;
         }
-        self.wait(Duration::from_secs(40))
+        self.wait(LIMIT)
     }
 }
 

@@ -3,20 +3,22 @@
 mod client;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mainstay_checker::{
-    Durability, History, Moment, Options, Report, Send, check_with, first_acknowledged_after, longest_pause,
+    Durability, History, Moment, Options, Report, Send, check_with, first_acknowledged_after, timing,
 };
 use mainstay_clusters::wait_until;
 
-use self::client::{Client, START_TIMEOUT};
+use self::client::Client;
 use crate::deployment::{Credentials, Deployment, text};
+use crate::pauses::possible_leader_losses;
+use crate::wait::{LIMIT, wait_for};
 
-/// How long the consumer may take to receive the rest after the last send. If an acknowledgement was lost, the message
-/// comes again only after the visibility timeout.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
+/// The languages besides Python.
+pub(crate) const LANGUAGES: [&str; 5] = ["java", "node", "go", "rust", "classic-java4"];
 
 /// The order in which the consumer must get the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,13 +71,11 @@ impl Default for TrafficOptions {
     }
 }
 
-/// How clients saw a failure.
-#[derive(Debug, Clone, Copy)]
-pub struct Failover {
-    /// From the failure to the first acknowledgement of a send that began after it.
-    pub first_acknowledged: Option<Duration>,
-    /// The longest time without an acknowledgement in the whole run.
-    pub longest_pause: Option<Duration>,
+impl TrafficOptions {
+    /// Few messages, one at a time.
+    pub(crate) fn light() -> Self {
+        Self { rate: Some(20), in_flight: 1, ..Self::default() }
+    }
 }
 
 /// A producer and a consumer, and perhaps more producers. Each is a process with its own history.
@@ -84,6 +84,8 @@ pub struct Traffic {
     producer: Client,
     consumer: Client,
     extra_producers: Vec<Client>,
+    /// The producer on a node that the scenario isolates.
+    local_producer: Option<Client>,
 }
 
 impl Traffic {
@@ -91,7 +93,7 @@ impl Traffic {
     pub fn start(deployment: &Deployment<'_>, options: &TrafficOptions) -> Result<Self> {
         let consumer = Client::consumer(deployment, options)?;
         let producer = Client::producer(deployment, options, &deployment.endpoint(), "producer", None)?;
-        Ok(Self { producer, consumer, extra_producers: Vec::new() })
+        Ok(Self { producer, consumer, extra_producers: Vec::new(), local_producer: None })
     }
 
     /// Adds a producer in the network of one node, which knows only this address. Returns when its first message is
@@ -103,7 +105,9 @@ impl Traffic {
         node: &str,
         endpoint: &str,
     ) -> Result<()> {
-        self.add(Client::producer(deployment, options, endpoint, "local-producer", Some(node))?)
+        let producer = Client::producer(deployment, options, endpoint, "local-producer", Some(node))?;
+        self.local_producer = Some(acknowledged_once(producer)?);
+        Ok(())
     }
 
     /// Adds a producer of another language. Returns when its first message is acknowledged. Its history is checked with
@@ -116,6 +120,20 @@ impl Traffic {
         deployment.world().install_client(options.language)?;
         let role = format!("{}-producer", options.language);
         self.add(Client::producer(deployment, options, &deployment.endpoint(), &role, None)?)
+    }
+
+    /// Adds a producer of each of these languages, if timings are measured.
+    pub(crate) fn add_measured_producers(
+        &mut self,
+        deployment: &Deployment<'_>,
+        languages: &[&'static str],
+    ) -> Result<()> {
+        if timing::is_measured() {
+            for &language in languages {
+                self.add_producer(deployment, &TrafficOptions { language, ..TrafficOptions::light() })?;
+            }
+        }
+        Ok(())
     }
 
     /// Adds a producer that knows nothing but the cluster IP of the clients' Service, and never learns another address.
@@ -134,10 +152,8 @@ impl Traffic {
         )?)
     }
 
-    fn add(&mut self, mut producer: Client) -> Result<()> {
-        let what = format!("the first acknowledgement of {}", producer.name);
-        wait_until(&what, START_TIMEOUT, || Ok((producer.acknowledged()? == 0).then(|| producer.log_end())))?;
-        self.extra_producers.push(producer);
+    fn add(&mut self, producer: Client) -> Result<()> {
+        self.extra_producers.push(acknowledged_once(producer)?);
         Ok(())
     }
 
@@ -146,23 +162,25 @@ impl Traffic {
         self.producer.acknowledged()
     }
 
-    /// Ids of messages from the additional producers that were acknowledged after `moment`.
-    pub(crate) fn extra_acknowledged_after(&self, moment: Moment) -> Result<Vec<String>> {
-        let mut ids = Vec::new();
-        for producer in &self.extra_producers {
-            let sends = producer.read_history()?.sends;
-            let late = sends.into_iter().filter(|send| send.call.completed.is_some_and(|end| end >= moment));
-            ids.extend(late.filter(|send| send.outcome.ok().is_some()).map(|send| send.id));
-        }
-        Ok(ids)
+    /// The acknowledged sends of the producer from [`Self::add_producer_on`].
+    pub(crate) fn acknowledged_locally(&self) -> Result<Vec<Send>> {
+        let sends = self.local_producer.as_ref().context("no producer runs on a node")?.read_history()?.sends;
+        Ok(sends.into_iter().filter(|send| send.outcome.ok().is_some()).collect())
     }
 
-    /// Sends of the main producer that were in flight at some time between the two moments.
-    pub(crate) fn in_flight_between(&self, first: Moment, last: Moment) -> Result<Vec<Send>> {
-        let sends = self.producer.read_history()?.sends.into_iter();
-        let in_flight = sends
-            .filter(|send| send.call.invoked <= last && send.call.completed.is_none_or(|end| end >= first));
-        Ok(in_flight.collect())
+    /// Lets the clients run for some seconds, and returns this time. Only a measurement needs a long one.
+    pub(crate) fn run_undisturbed(&mut self) -> Result<Range<Moment>> {
+        self.wait_acknowledged(1, LIMIT)?;
+        let began = Moment::now();
+        std::thread::sleep(Duration::from_secs(if timing::is_measured() { 5 } else { 2 }));
+        self.wait_all_acknowledged_after(Moment::now())?;
+        Ok(began..Moment::now())
+    }
+
+    /// Waits until `count` more sends are acknowledged.
+    pub(crate) fn wait_more(&mut self, count: u64) -> Result<()> {
+        let so_far = self.acknowledged()?;
+        self.wait_acknowledged(so_far + count, LIMIT)
     }
 
     /// Waits until this many sends are acknowledged.
@@ -191,9 +209,9 @@ impl Traffic {
         first.map(|first| first.since(moment)).context("no acknowledgement")
     }
 
-    /// Waits until every producer has an acknowledgement of a send that began after `moment`.
-    pub(crate) fn wait_all_acknowledged_after(&self, moment: Moment, deadline: Duration) -> Result<()> {
-        wait_until("an acknowledgement of every producer", deadline, || {
+    /// Waits until every producer but the local one has an acknowledgement of a send that began after `moment`.
+    pub(crate) fn wait_all_acknowledged_after(&self, moment: Moment) -> Result<()> {
+        wait_for("an acknowledgement of every producer", || {
             for producer in std::iter::once(&self.producer).chain(&self.extra_producers) {
                 if first_acknowledged_after(&[producer.read_history()?], moment).is_none() {
                     return Ok(Some(format!("{} has none: {}", producer.name, producer.log_end())));
@@ -201,7 +219,6 @@ impl Traffic {
             }
             Ok(None)
         })
-        .map(drop)
     }
 
     /// Waits until the producer has sent all its messages.
@@ -209,8 +226,10 @@ impl Traffic {
         self.producer.wait(deadline)
     }
 
-    /// Stops the producers, lets the consumer receive the rest, and checks all histories.
+    /// Stops the producers, lets the consumer receive the rest, and checks all histories. The first one is that of the
+    /// main producer, the second one that of the consumer.
     pub fn finish(mut self, options: &Options) -> Result<(Report, Vec<History>)> {
+        self.extra_producers.extend(self.local_producer.take());
         for producer in std::iter::once(&mut self.producer).chain(&mut self.extra_producers) {
             producer.stop()?;
         }
@@ -218,11 +237,25 @@ impl Traffic {
         self.consumer.stop()?;
         let clients = [&self.producer, &self.consumer].into_iter().chain(&self.extra_producers);
         let histories = clients.map(Client::read_history).collect::<Result<Vec<_>>>()?;
-        Ok((check_with(&histories, options), histories))
+        let mut options = options.clone();
+        // A measurement has the machine to itself, so it loses only the leaders that the scenario names.
+        if !timing::is_measured() {
+            options.leader_lost.extend(possible_leader_losses(&histories[0], &histories[1]));
+        }
+        Ok((check_with(&histories, &options), histories))
     }
 
-    /// Waits until the consumer has received all acknowledged messages that must arrive. After a timeout it returns,
-    /// too, and the checker reports what is missing.
+    /// Finishes when enough sends are acknowledged to prove something, and fails if the checker finds a violation.
+    pub(crate) fn finish_clean(mut self, at_least: u64, leader_lost: &[Moment]) -> Result<Vec<History>> {
+        self.wait_acknowledged(at_least, LIMIT)?;
+        let (report, histories) =
+            self.finish(&Options { leader_lost: leader_lost.to_vec(), ..Options::default() })?;
+        ensure_clean(&report)?;
+        Ok(histories)
+    }
+
+    /// Waits until the consumer has received all acknowledged messages that must arrive. Quarantined ones are
+    /// named by their message ids. After a timeout it returns, too, and the checker reports what is missing.
     fn drain(&self, durability: &Durability) -> Result<()> {
         let cut_off = match durability {
             Durability::Full => &BTreeSet::new(),
@@ -233,10 +266,10 @@ impl Traffic {
         let expected: BTreeSet<_> = sent
             .iter()
             .flat_map(|history| &history.sends)
-            .filter(|send| send.outcome.ok().is_some() && !cut_off.contains(&send.id))
+            .filter(|send| send.outcome.ok().is_some_and(|receipt| !cut_off.contains(&receipt.message_id)))
             .map(|send| send.id.clone())
             .collect();
-        let waited = wait_until("every acknowledged message to be received", DRAIN_TIMEOUT, || {
+        let waited = wait_for("every acknowledged message to be received", || {
             let received = self.consumer.read_history()?;
             let received: BTreeSet<_> =
                 received.deliveries.iter().filter_map(|delivery| delivery.id.clone()).collect();
@@ -250,10 +283,16 @@ impl Traffic {
     }
 }
 
-/// How clients saw a failure at `moment`, according to their histories.
-pub(crate) fn failover(histories: &[History], moment: Moment) -> Failover {
-    Failover {
-        first_acknowledged: first_acknowledged_after(histories, moment).map(|first| first.since(moment)),
-        longest_pause: longest_pause(histories).map(|pause| pause.length()),
-    }
+/// Prints the report, and fails if it has violations.
+pub(crate) fn ensure_clean(report: &Report) -> Result<()> {
+    println!("{report}");
+    ensure!(report.passed(), "the history checker found violations:\n{report}");
+    Ok(())
+}
+
+/// Returns the producer when its first message is acknowledged.
+fn acknowledged_once(mut producer: Client) -> Result<Client> {
+    let what = format!("the first acknowledgement of {}", producer.name);
+    wait_for(&what, || Ok((producer.acknowledged()? == 0).then(|| producer.log_end())))?;
+    Ok(producer)
 }
