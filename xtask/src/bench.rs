@@ -1,4 +1,6 @@
-//! `cargo xtask bench`: measures release builds with `mainstay-bench`.
+//! `cargo xtask bench`: measures release builds with `mainstay-bench`, or the pauses of clients.
+
+mod pauses;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,9 +16,11 @@ const COPY_JARS: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The command of `mainstay-bench`
-    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat", "compare"])]
+    /// `pauses`, or a command of `mainstay-bench`
+    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat", "compare", "pauses"])]
     what: String,
+    /// The parts of `pauses`: kubernetes, faults, clients, crates; by default all
+    parts: Vec<String>,
     /// Compare with another broker instead. Needs a JDK with Maven, `ip`, and 20 GB of disk space
     #[arg(long, value_parser = ["rocketmq"], conflicts_with = "what")]
     versus: Option<String>,
@@ -26,6 +30,11 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    if arguments.what == "pauses" {
+        ensure!(arguments.options.is_empty(), "`bench pauses` has no options");
+        return pauses::run(&arguments.parts);
+    }
+    ensure!(arguments.parts.is_empty(), "only `bench pauses` has parts; options come after `--`");
     let directory = mainstay_clusters::work_folder();
     fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let jars = arguments.versus.as_ref().map(|_| fetch_rocketmq(&directory)).transpose()?;

@@ -1,15 +1,19 @@
-//! `cargo xtask demo`: shows the whole product. It starts brokers on a local Kubernetes, sends messages with an
-//! official client, kills the leader, and checks that no acknowledged message is lost.
+//! `cargo xtask demo`: shows the product. It starts three brokers, sends messages with an official client, kills the
+//! leader, and checks that no acknowledged message is lost.
+//!
+//! The brokers run on a Kubernetes if this machine can have one, and on loopback otherwise.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use mainstay_checker::{Moment, Options, Report};
-use mainstay_clusters::Step;
+use mainstay_checker::{History, Options, Report};
+use mainstay_clusters::{Provider, Step};
 use mainstay_e2e::{Deployment, Traffic, TrafficOptions, World};
 
-use crate::{cluster, e2e, images};
+use crate::process::succeed;
+use crate::{clients, cluster, e2e, images};
 
 const NAMESPACE: &str = "demo";
 const MESSAGES: u64 = 10_000;
@@ -17,30 +21,60 @@ const ROLLOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Leave everything running and print how to use it
+    /// Leave the Kubernetes running and print how to use it
     #[arg(long)]
     keep: bool,
+    /// Run the brokers on loopback, without Kubernetes; needs only Rust
+    #[arg(long, conflicts_with = "keep")]
+    local: bool,
     #[command(flatten)]
     location: cluster::Location,
 }
 
-/// How long the steps took.
-#[derive(Debug)]
-struct Times {
-    rollout: Duration,
-    first_acknowledged: Duration,
-    promotion: Duration,
-}
+const KUBERNETES_ADDS: &str = "\
+On Kubernetes, one `kubectl apply` starts these brokers. An operator then restarts lost pods, replaces lost volumes,
+promotes leaders in the modes Sync and Async, issues certificates, scales, and rolls out new versions under load.
+To see it, run `cargo xtask demo` as root, with Docker and kind, or with micromamba or Go on the PATH.";
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let started = Instant::now();
     println!(
-        "Mainstay: apply a BrokerCluster, send with an official client, kill the leader, lose nothing.\n\
-         The first run takes about 15 minutes on two processors, most of it to compile Kubernetes and the brokers.\n\
-         Later runs take 2.\n"
+        "Mainstay: start three brokers, send with an official client, kill the leader, lose nothing.\n\
+         The first run takes some minutes, mostly for compiling.\n"
     );
+    let is_on_kubernetes = !arguments.local
+        && match Provider::detect() {
+            Ok(_) => true,
+            Err(error) if arguments.keep => return Err(error.context("--keep needs a Kubernetes")),
+            Err(error) => {
+                println!("The brokers run on loopback, because there is no Kubernetes here: {error:#}.\n");
+                false
+            }
+        };
+    let report = if is_on_kubernetes { on_kubernetes(arguments)? } else { on_loopback()? };
+    print_summary(&report, started.elapsed());
+    ensure!(report.passed(), "the history checker found violations:\n{report}");
+    if !is_on_kubernetes {
+        println!("\n{KUBERNETES_ADDS}");
+    }
+    Ok(())
+}
+
+fn on_loopback() -> Result<Report> {
+    let programs = images::build_for_loopback()?;
+    clients::install("rust")?;
+    let folder = mainstay_clusters::work_folder().join("demo");
+    let mut demo = Command::new(programs.path("mainstay-clients")?);
+    succeed(
+        demo.args(["--demo", "--broker"]).arg(programs.path("mainstay-broker")?).arg("--folder").arg(&folder),
+    )?;
+    let read = |name: &str| History::read(&folder.join(name));
+    Ok(mainstay_checker::check(&[read("producer.jsonl")?, read("consumer.jsonl")?]))
+}
+
+fn on_kubernetes(arguments: &Arguments) -> Result<Report> {
     let world = e2e::world(&arguments.location.run_dir, false, images::build_product)?;
-    let result = run_demo(&world);
+    let result = kill_the_leader(&world);
     if result.is_err() {
         world.cluster().diagnose(&e2e::results().join("failed-demo"));
     }
@@ -49,18 +83,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     } else {
         world.cluster().down()?;
     }
-    let (report, times) = result?;
-    print_summary(&report, &times, started.elapsed());
-    ensure!(report.passed(), "the history checker found violations:\n{report}");
-    Ok(())
+    result
 }
 
-fn run_demo(world: &World) -> Result<(Report, Times)> {
+fn kill_the_leader(world: &World) -> Result<Report> {
     let manifest = std::fs::read_to_string(world.repository().join("examples/raft.yaml"))
         .context("read examples/raft.yaml")?;
     println!("\n$ kubectl apply -f examples/raft.yaml\n{manifest}");
     let step = Step::start("rolling out three brokers", "");
-    let (deployment, rollout) = Deployment::apply(world, NAMESPACE, &manifest, ROLLOUT)?;
+    let (deployment, _) = Deployment::apply(world, NAMESPACE, &manifest, ROLLOUT)?;
     step.done();
     print!("{}", get(&deployment, "brokergroups")?);
 
@@ -84,7 +115,6 @@ fn run_demo(world: &World) -> Result<(Report, Times)> {
         first_acknowledged.as_secs_f64()
     );
     let new = deployment.wait_new_leader(0, &old, Duration::from_secs(60))?;
-    let promotion = Moment::now().since(killed);
     println!(
         "The new leader is {} in epoch {} (before: {} in epoch {}).",
         new.pod, new.epoch, old.pod, old.epoch
@@ -96,7 +126,7 @@ fn run_demo(world: &World) -> Result<(Report, Times)> {
     step.done();
     deployment.wait_healthy(Duration::from_secs(90))?;
     print!("{}", get(&deployment, "brokergroups")?);
-    Ok((report, Times { rollout, first_acknowledged, promotion }))
+    Ok(report)
 }
 
 fn get(deployment: &Deployment<'_>, kind: &str) -> Result<String> {
@@ -112,13 +142,10 @@ fn print_access(world: &World) {
     println!("  kubectl --namespace {NAMESPACE} get brokerclusters,brokergroups,pods");
 }
 
-fn print_summary(report: &Report, times: &Times, total: Duration) {
+fn print_summary(report: &Report, total: Duration) {
     let received: u64 = report.groups.values().map(|group| group.received).sum();
     println!("\nSummary");
-    println!("  rollout of three brokers            {:>8.1} s", times.rollout.as_secs_f64());
-    println!("  kill to first acknowledgement       {:>8.2} s", times.first_acknowledged.as_secs_f64());
-    println!("  kill to new leader                  {:>8.2} s", times.promotion.as_secs_f64());
-    println!("  total                               {:>8.0} s", total.as_secs_f64());
+    println!("  seconds       {:>8.0}", total.as_secs_f64());
     println!("  sent          {:>8}", report.sent);
     println!("  acknowledged  {:>8}", report.acknowledged);
     println!(

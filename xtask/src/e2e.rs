@@ -6,11 +6,12 @@ use std::thread;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use mainstay_clusters::{Cluster, Options, Provider};
-use mainstay_e2e::{Outcome, Precision, Scenario, World};
+use mainstay_e2e::{Scenario, Verdict, World};
 
-use crate::images::{self, Programs};
+use crate::images::{self, IMAGE_PACKAGES, Programs};
+use crate::previous_version::Version;
 use crate::tally::Tally;
-use crate::{clients, cluster, previous_version, registry};
+use crate::{clients, cluster, registry};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -19,9 +20,6 @@ pub(crate) struct Arguments {
     /// How many times to run each
     #[arg(long, default_value_t = 1)]
     repeat: u32,
-    /// Run planned changes side by side with one client each, as `cargo xtask test` does
-    #[arg(long)]
-    rough: bool,
     /// List the scenarios and stop
     #[arg(long)]
     list: bool,
@@ -42,11 +40,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let scenarios = chosen(&arguments.names)?;
     let mut tally = Tally::default();
     let run_dir = &arguments.location.run_dir;
-    let precision = if arguments.rough { Precision::Rough } else { Precision::Exact };
-    for outcome in on_cluster(run_dir, arguments.keep, &scenarios, arguments.repeat, precision)? {
-        tally.count(outcome.name, outcome.failure.as_deref());
-        tally.add_time(outcome.name, outcome.took);
-    }
+    on_cluster(&mut tally, run_dir, arguments.keep, &scenarios, arguments.repeat)?;
     tally.finish()
 }
 
@@ -64,20 +58,28 @@ fn chosen(names: &[String]) -> Result<Vec<Scenario>> {
 
 /// Runs the scenarios on a cluster. With `keep`, it uses a running cluster if there is one, and does not stop it.
 pub(crate) fn on_cluster(
+    tally: &mut Tally,
     run_dir: &Path,
     keep: bool,
     scenarios: &[Scenario],
     repeat: u32,
-    precision: Precision,
-) -> Result<Vec<Outcome>> {
+) -> Result<()> {
     let mut world = world(run_dir, keep, images::build)?;
-    world.precision = precision;
-    let outcomes =
-        provide_images(&mut world, scenarios).map(|()| mainstay_e2e::run(&world, scenarios, repeat));
+    let provided = provide_images(&mut world, scenarios);
+    if provided.is_ok() {
+        for outcome in mainstay_e2e::run(&world, scenarios, repeat) {
+            match &outcome.verdict {
+                Verdict::Passed => tally.count(outcome.name, None),
+                Verdict::Failed(why) => tally.count(outcome.name, Some(why)),
+                Verdict::Skipped(why) => tally.skip(outcome.name, why),
+            }
+            tally.add_time(outcome.name, outcome.took);
+        }
+    }
     if !keep {
         world.cluster().down()?;
     }
-    outcomes
+    provided
 }
 
 /// Provides the images that only some scenarios need.
@@ -89,7 +91,7 @@ fn provide_images(world: &mut World, scenarios: &[Scenario]) -> Result<()> {
         return Ok(());
     }
     let missing = "this clone does not have the previous version; get it with `git fetch --unshallow`";
-    previous_version::programs(previous_version::LOWER_FEATURE_LEVEL)?.context(missing)?.load(world.cluster())
+    Version::LowerFeatureLevel.programs(&IMAGE_PACKAGES)?.context(missing)?.load(world.cluster())
 }
 
 /// Prepares a cluster with our images, the installed chart and a client. The programs are built while the cluster

@@ -69,14 +69,14 @@ impl Profile {
         }
     }
 
-    /// Its folders in `target`: the one for macros and build scripts, and the one for everything else. Without the
-    /// first, cargo compiles nearly all of the second again.
-    pub(crate) fn folders(self) -> [String; 2] {
-        [self.name().to_owned(), format!("{}/{}", platform(), self.name())]
+    /// The directory of its programs in `target`.
+    pub(crate) fn directory(self) -> String {
+        format!("{}/{}", platform(), self.name())
     }
 
     /// A cargo command that builds these programs as static binaries.
-    pub(crate) fn build_command(self, mut cargo: Command, programs: &[&'static str]) -> Command {
+    pub(crate) fn build_command(self, programs: &[&'static str]) -> Command {
+        let mut cargo = cargo();
         // With an explicit `--target`, the flags do not apply to build scripts and macros, which cannot be static.
         cargo
             .args(["build", "--locked", "--profile", self.name(), "--target", &platform()])
@@ -107,9 +107,9 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    /// Broker and operator in this folder, whose images get this tag.
-    pub(crate) fn in_folder(folder: &Path, tag: &'static str) -> Self {
-        Self { binaries: IMAGE_PACKAGES.map(|name| Binary { name, path: folder.join(name) }).into(), tag }
+    /// Programs by name and path, whose images get this tag.
+    pub(crate) fn new(paths: Vec<(&'static str, PathBuf)>, tag: &'static str) -> Self {
+        Self { binaries: paths.into_iter().map(|(name, path)| Binary { name, path }).collect(), tag }
     }
 
     /// Loads the images on every node of the cluster.
@@ -152,6 +152,18 @@ pub(crate) fn build_product() -> Result<Programs> {
     build_packages(Profile::Quick, product())
 }
 
+/// Builds the broker and the program that runs it with official clients. They are not static, because not every
+/// machine has a static C library.
+pub(crate) fn build_for_loopback() -> Result<Programs> {
+    const PACKAGES: [&str; 2] = ["mainstay-broker", "mainstay-clients"];
+    let step = Step::start("building the broker", "some minutes the first time");
+    let mut cargo = cargo();
+    cargo.args(["build", "--locked"]).args(PACKAGES.iter().flat_map(|package| ["--package", package]));
+    let binaries = build_binaries(cargo, &PACKAGES)?;
+    step.done();
+    Ok(Programs { binaries, tag: "dev" })
+}
+
 /// Builds the broker as it ships, and the program that measures it.
 pub(crate) fn build_for_bench() -> Result<Programs> {
     build_packages(Profile::Release, ["mainstay-broker", "mainstay-bench"].into_iter())
@@ -161,12 +173,10 @@ fn product() -> impl Iterator<Item = &'static str> + Clone {
     IMAGE_PACKAGES.into_iter().chain([CLI_PACKAGE])
 }
 
-fn build_packages(
-    profile: Profile,
-    packages: impl Iterator<Item = &'static str> + Clone,
-) -> Result<Programs> {
+fn build_packages(profile: Profile, packages: impl Iterator<Item = &'static str>) -> Result<Programs> {
     let step = Step::start("building our programs as static binaries", "several minutes the first time");
-    let binaries = build_binaries(profile, packages)?;
+    let packages: Vec<_> = packages.collect();
+    let binaries = build_binaries(profile.build_command(&packages), &packages)?;
     step.done();
     Ok(Programs { binaries, tag: "dev" })
 }
@@ -177,17 +187,14 @@ struct Binary {
     path: PathBuf,
 }
 
-fn build_binaries(
-    profile: Profile,
-    packages: impl Iterator<Item = &'static str> + Clone,
-) -> Result<Vec<Binary>> {
-    let mut cargo = profile.build_command(cargo(), &packages.clone().collect::<Vec<_>>());
+fn build_binaries(mut cargo: Command, packages: &[&'static str]) -> Result<Vec<Binary>> {
     cargo.args(["--message-format", "json-render-diagnostics"]).stderr(Stdio::inherit());
     let built = cargo.output().context("start cargo")?;
-    ensure!(built.status.success(), "cargo could not build the images' programs ({})", built.status);
+    ensure!(built.status.success(), "cargo could not build the programs ({})", built.status);
     let messages = String::from_utf8(built.stdout).context("read cargo's messages")?;
     packages
-        .map(|name| {
+        .iter()
+        .map(|&name| {
             let path =
                 executable(&messages, name).with_context(|| format!("cargo built no program {name}"))?;
             Ok(Binary { name, path })

@@ -4,14 +4,13 @@ mod bench;
 mod cargo;
 mod clients;
 mod cluster;
-mod compiled;
 mod demo;
 mod e2e;
 mod fuzz;
 mod images;
 mod mutants;
 mod previous_version;
-mod priority;
+mod process;
 mod registry;
 mod tally;
 mod test;
@@ -31,7 +30,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Show the whole product on a local Kubernetes
+    /// Start three brokers, kill the leader, and see that no message is lost
     Demo(demo::Arguments),
     /// Run every test
     Test(test::Arguments),

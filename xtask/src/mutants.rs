@@ -11,7 +11,7 @@ mod suites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -24,8 +24,6 @@ use suites::{Suite, SuiteKind};
 
 /// How many test suites run at the same time. The tests of one suite run one by one.
 const WORKERS: usize = 2;
-/// After this time, no further suite is started for a bug.
-const TRIAL: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct Arguments {
@@ -127,13 +125,6 @@ fn try_fault(fault: Fault, seed: Option<u64>, binaries: &Binaries) -> Trial {
     let started = Instant::now();
     let mut trial = Trial { fault, caught: None, inconclusive: Vec::new(), seconds: 0.0 };
     for suite in suites::suites_for(fault, seed) {
-        if started.elapsed() > TRIAL {
-            trial.inconclusive.push(format!(
-                "{suite} and the suites after it were not run: the {} s for this bug are over",
-                TRIAL.as_secs()
-            ));
-            break;
-        }
         match run::run(&suite, binaries, Some(fault)) {
             Outcome::Passed => {}
             Outcome::Failed { test, why } => {

@@ -3,14 +3,12 @@
 //! Often only the end of a long output is kept, so the first lines of every failure are repeated there. That end may
 //! be as short as 2 kB, so each failure's name and reason come once more, last.
 
-mod read;
+mod libtest;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
-
-pub(crate) use read::Execution;
 
 /// How many lines of a failed test's output are repeated.
 const MAX_LINES: usize = 12;

@@ -1,18 +1,13 @@
-//! Builds the test programs of the workspace. All commands that run tests use the same features, so everything is
-//! compiled once. The programs contain all planted bugs; an environment variable activates one.
+//! Builds test programs of the workspace, and finds their paths in cargo's messages.
 
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::cargo::cargo_in_background;
-
-/// Features that the tests need, for the whole workspace.
-pub(crate) const FEATURES: [&str; 2] =
-    ["--features", "mainstay-planted/enabled,mainstay-broker/opentelemetry"];
+use crate::cargo::{WORKSPACE, cargo};
 
 /// A program that cargo has built.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,18 +16,15 @@ pub(crate) struct Program {
     pub(crate) target: String,
     /// Whether it is a test program. Otherwise it is the binary itself.
     pub(crate) is_test: bool,
-    /// The folder of the package, which is the working directory for its tests.
-    pub(crate) folder: PathBuf,
     pub(crate) path: PathBuf,
 }
 
-/// Builds targets of the workspace with a low priority, since other tests may run meanwhile. The targets are options of
-/// `cargo build`: `--tests`, `--test NAME`, `--bin NAME`.
-pub(crate) fn build(targets: &[&str]) -> Result<Vec<Program>> {
-    let mut child = cargo_in_background()
-        .args(["build", "--workspace", "--locked", "--message-format", "json-render-diagnostics"])
-        .args(FEATURES)
-        .args(targets)
+/// Builds all tests, and the broker and the fault scenarios with the same features.
+pub(crate) fn build_all() -> Result<Vec<Program>> {
+    let mut child = cargo()
+        .args(["build", "--message-format", "json-render-diagnostics"])
+        .args(WORKSPACE)
+        .args(["--tests", "--bin", "mainstay-broker", "--bin", "mainstay-faults"])
         .stdout(Stdio::piped())
         .spawn()
         .context("start cargo")?;
@@ -45,11 +37,17 @@ pub(crate) fn build(targets: &[&str]) -> Result<Vec<Program>> {
     Ok(programs)
 }
 
+/// The broker of the tests. Unlike the optimised one, it is linked dynamically.
+pub(crate) fn broker() -> Result<PathBuf> {
+    let broker =
+        build_all()?.into_iter().find(|program| program.target == "mainstay-broker" && !program.is_test);
+    Ok(broker.context("cargo built no broker")?.path)
+}
+
 /// The fields we need from a line of `cargo --message-format=json`.
 #[derive(Debug, Deserialize)]
 struct Artifact {
     package_id: String,
-    manifest_path: PathBuf,
     target: Target,
     profile: Profile,
     executable: Option<PathBuf>,
@@ -72,7 +70,6 @@ fn program(line: &str) -> Option<Program> {
         package: package_name(&artifact.package_id)?.to_owned(),
         target: artifact.target.name,
         is_test: artifact.profile.test,
-        folder: artifact.manifest_path.parent().map(Path::to_owned)?,
         path: artifact.executable?,
     })
 }
@@ -101,7 +98,7 @@ mod tests {
         };
         let found = program(&line(r#""/w/target/debug/deps/storage-1""#)).unwrap();
         assert_eq!((found.package.as_str(), found.target.as_str()), ("mainstay-storage", "storage"));
-        assert_eq!((found.is_test, found.folder.to_str()), (true, Some("/w/broker/storage")));
+        assert!(found.is_test);
         assert_eq!(program(&line("null")), None);
         assert_eq!(program(r#"{"reason":"build-finished","success":true}"#), None);
     }

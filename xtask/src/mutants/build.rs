@@ -24,13 +24,7 @@ pub(super) struct Binaries {
 impl Binaries {
     /// Builds the programs that these suites need.
     pub(super) fn build(suites: &[&Suite]) -> Result<Self> {
-        let (processes, tests): (Vec<&Suite>, Vec<&Suite>) =
-            suites.iter().partition(|suite| suite.package == PROCESSES);
-        let mut targets: Vec<&str> = tests.iter().flat_map(|suite| ["--test", suite.target()]).collect();
-        if !processes.is_empty() {
-            targets.extend(["--bin", BROKER, "--bin", PROCESSES]);
-        }
-        let mut programs = test_programs::build(&targets)?;
+        let mut programs = test_programs::build_all()?;
         let folder =
             TempDir::new_in(e2e::repository().join("target")).context("create a folder for programs")?;
         for program in programs.iter_mut().filter(|program| !program.is_test) {
@@ -48,11 +42,11 @@ impl Binaries {
     }
 
     pub(super) fn of(&self, suite: &Suite) -> Result<&Path> {
-        self.program(suite.package, suite.target())
+        self.program(suite.package, suite.target(), suite.package != PROCESSES)
     }
 
     pub(super) fn broker(&self) -> Result<&Path> {
-        self.program(BROKER, BROKER)
+        self.program(BROKER, BROKER, false)
     }
 
     /// The path of a new folder that nothing else uses.
@@ -60,10 +54,12 @@ impl Binaries {
         self.folder.path().join(self.folders.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
-    fn program(&self, package: &str, target: &str) -> Result<&Path> {
+    fn program(&self, package: &str, target: &str, is_test: bool) -> Result<&Path> {
         self.programs
             .iter()
-            .find(|program| program.package == package && program.target == target)
+            .find(|program| {
+                program.package == package && program.target == target && program.is_test == is_test
+            })
             .map(|program| &*program.path)
             .with_context(|| format!("cargo built no {target} of {package}"))
     }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use mainstay_planted::{Fault, VARIABLE};
 
 use crate::cargo::cargo;
+use crate::process::THIS_PROGRAM;
 
 /// Checks that a release build with planted bugs does not compile.
 pub(super) fn refuses_planted_bugs() -> Result<()> {
@@ -35,7 +36,7 @@ pub(super) fn refuses_planted_bugs() -> Result<()> {
 /// Checks that these programs contain neither the name of a planted bug nor the variable that activates one.
 pub(crate) fn is_clean<'a>(programs: impl IntoIterator<Item = &'a Path>) -> Result<()> {
     // This program contains all the names, so the search must find them here.
-    let own = find_names(&std::env::current_exe().context("find xtask itself")?)?;
+    let own = find_names(Path::new(THIS_PROGRAM))?;
     ensure!(
         names().all(|name| own.contains(name)),
         "xtask contains all names, but only these were found in it: {own:?}"

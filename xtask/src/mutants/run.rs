@@ -12,8 +12,17 @@ use mainstay_planted::{Fault, VARIABLE};
 use super::build::Binaries;
 use super::suites::{Suite, Tests};
 
-/// Time limit for one suite, far longer than any takes, even on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(180);
+/// A suite that takes longer than this hangs. No other limit on time decides whether a bug is caught.
+const TIMEOUT: Duration = Duration::from_secs(900);
+/// Variables that choose seeds or the length of a test. A suite sets its own, and inherits none.
+const SEED_VARIABLES: [&str; 6] = [
+    "MAINSTAY_BASE",
+    "MAINSTAY_SEED",
+    "MAINSTAY_SEEDS",
+    "MAINSTAY_RUNS",
+    "MAINSTAY_MODEL_SECONDS",
+    "MAINSTAY_MODEL_DEPTH",
+];
 /// The first seed of property tests.
 pub(super) const PROPTEST_SEED: &str = "1";
 /// How long to wait for the panic message after a test was reported as failed.
@@ -71,6 +80,9 @@ fn start(suite: &Suite, binaries: &Binaries, fault: Option<Fault>) -> Result<Run
             1
         }
     };
+    for variable in SEED_VARIABLES {
+        command.env_remove(variable);
+    }
     // There is no need to shrink or save the failing case, and every run must try the same cases.
     command.env("PROPTEST_MAX_SHRINK_ITERS", "0").env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
     command.env("PROPTEST_RNG_SEED", PROPTEST_SEED).envs(suite.env.iter().copied()).env_remove(VARIABLE);
@@ -115,9 +127,7 @@ fn evaluate(mut running: Running) -> Result<Outcome> {
         match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(line) => {
                 if let Some(test) = progress.read(&line) {
-                    // A scenario prints the reason on the next line, unless the history checker has reported a
-                    // violation before.
-                    let next = progress.violation.or_else(|| lines.recv_timeout(GRACE).ok());
+                    let next = reported_reason(&lines);
                     drop(running);
                     let why = Some(last_message(&panics)).filter(|why| !why.is_empty()).or(next);
                     return Ok(Outcome::Failed { test, why: shortened(&why.unwrap_or_default()) });
@@ -155,27 +165,26 @@ fn evaluate(mut running: Running) -> Result<Outcome> {
 struct Progress {
     current: String,
     passed: usize,
-    /// The first violation that the history checker reported.
-    violation: Option<String>,
 }
 
 impl Progress {
     /// Returns the failed test, if the line reports one. Output of the test itself may come before the result.
     fn read(&mut self, line: &str) -> Option<String> {
         if let Some((name, _)) = line.strip_prefix("test ").and_then(|rest| rest.split_once(" ... ")) {
-            name.clone_into(&mut self.current);
+            name.trim_end().clone_into(&mut self.current);
         }
-        if self.violation.is_none() && line.contains("VIOLATION") {
-            self.violation = Some(line.to_owned());
-        }
-        // Scenarios also print how long they took.
-        if line == "ok" || line.ends_with(" ok") || line.contains(" ... ok (") {
+        if line == "ok" || line.ends_with(" ok") {
             self.passed += 1;
         }
-        let verdict = line.ends_with(" FAILED") || line.contains(" ... FAILED (");
-        let failed = line == "FAILED" || line.starts_with("test ") && verdict;
+        let failed = line == "FAILED" || line.starts_with("test ") && line.ends_with(" FAILED");
         failed.then(|| self.current.clone())
     }
+}
+
+/// The first line of the report that follows the last test. A scenario has its reason there, because it does not panic.
+fn reported_reason(lines: &Receiver<String>) -> Option<String> {
+    let next = std::iter::from_fn(|| lines.recv_timeout(GRACE).ok());
+    next.take(5).skip_while(|line| !line.starts_with("---- ")).nth(1)
 }
 
 /// The last message so far. It does not wait for the end of the channel, because a process that a test has started may
@@ -217,9 +226,7 @@ mod tests {
         assert_eq!(progress.read("test deep::two ... something it prints"), None);
         assert_eq!(progress.read("FAILED"), Some("deep::two".to_owned()));
         assert_eq!(progress.read("test three ... FAILED"), Some("three".to_owned()));
-        assert_eq!(progress.read("    2.0 s  VIOLATION 7 is lost"), None);
-        assert_eq!(progress.read("test scenario cut ... FAILED (8 s)"), Some("scenario cut".to_owned()));
-        assert_eq!(progress.violation.as_deref(), Some("    2.0 s  VIOLATION 7 is lost"));
+        assert_eq!(progress.read("test cut     ... FAILED"), Some("cut".to_owned()));
         assert_eq!(progress.passed, 1);
     }
 
@@ -239,6 +246,12 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());
         evaluate(Running { child: command.spawn().unwrap(), expected }).unwrap()
+    }
+
+    #[test]
+    fn the_reason_of_a_scenario_comes_from_its_report() {
+        let report = r"printf 'test cut ... FAILED\n\nfailures:\n\n---- cut ----\nlost: 7\n'";
+        assert_eq!(verdict(report, 1), Outcome::Failed { test: "cut".into(), why: "lost: 7".into() });
     }
 
     #[test]

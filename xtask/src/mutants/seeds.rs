@@ -1,6 +1,7 @@
 //! Remembers which seed of a simulation showed a bug, so that the next run begins with it and ends at once.
 //!
-//! After a change of the code another seed may show the bug. So all usual seeds still follow.
+//! After a change of the code another seed may show the bug. So all usual seeds still follow. A remembered
+//! seed is used only if it is one of them, so the file saves time but never decides whether a bug is caught.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

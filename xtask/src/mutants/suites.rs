@@ -22,7 +22,7 @@ pub(super) struct Suite {
     part: &'static str,
     pub(super) kind: SuiteKind,
     pub(super) tests: Tests,
-    /// Environment variables for the tests, such as the first seed and the number of runs.
+    /// For a simulation, the environment variable with its number of seeds.
     pub(super) env: &'static [(&'static str, &'static str)],
     /// Simulations run this seed and no other.
     pub(super) only_seed: Option<u64>,
@@ -63,11 +63,11 @@ const WHOLE_GROUPS: &str = "mainstay-sim";
 /// Runs real broker processes.
 pub(super) const PROCESSES: &str = "mainstay-faults";
 
-/// Number of seeds for the simulation of the consensus core, which begins with seed 1.
+/// Number of seeds for the simulation of the consensus core. All simulations begin with seed 1.
 const RUNS: &[(&str, &str)] = &[("MAINSTAY_RUNS", "1000")];
 /// Only one run in thousands shows a forced promotion that comes a moment too early.
 const RARE: &[(&str, &str)] = &[("MAINSTAY_RUNS", "10000")];
-const SEEDS: &[(&str, &str)] = &[("MAINSTAY_BASE", "1"), ("MAINSTAY_SEEDS", "100")];
+const SEEDS: &[(&str, &str)] = &[("MAINSTAY_SEEDS", "100")];
 
 const RAFT: &str = "runs::raft_survives_chaos";
 const SYNC: &str = "runs::sync_survives_chaos";
@@ -76,7 +76,7 @@ const FLIPPED: &str = "no_flipped_bit_goes_unnoticed";
 const FOLDER: &str = "a_folder_survives_a_power_cut_once_it_is_open";
 const MODEL: &str = "history::the_state_agrees_with_the_model";
 const ORDERS: &str = "properties::orders_are_safe";
-const FRESH_SEEDS: &str = "seeds::random_seeds_pass";
+const MANY_SEEDS: &str = "seeds::consecutive_seeds_pass";
 const POWER: &str = "a_power_cut_keeps_what_was_acknowledged";
 const SNAPSHOTS: &[&str] = &[
     "power_cuts_lose_nothing_when_snapshots_serve_retention_only",
@@ -98,7 +98,7 @@ pub(super) static ALL: &[Suite] = &[
     property(CONSENSUS, "model", Tests::Without(&["planted::"])),
     property(MESSAGING, "messaging", Tests::Only(&[MODEL])),
     property(OPERATOR, "decide", Tests::Only(&[ORDERS])),
-    with_env(property(WHOLE_GROUPS, "simulation", Tests::Only(&[FRESH_SEEDS])), SEEDS),
+    with_env(property(WHOLE_GROUPS, "simulation", Tests::Only(&[MANY_SEEDS])), SEEDS),
     property(BROKER, "disk", Tests::Only(&[POWER])),
     property(BROKER, "snapshots", Tests::Only(SNAPSHOTS)),
     property(PROCESSES, PROCESSES, Tests::Scenario("leader_cut_off", 1)),
@@ -131,8 +131,7 @@ pub(super) fn suites_for(fault: Fault, seed: Option<u64>) -> impl Iterator<Item 
     let packages = packages_for(fault);
     let others = ALL.iter().filter(move |suite| packages.contains(&suite.package)).cloned();
     let known = known_detector(fault);
-    let simulates = |suite: &Suite| !suite.env.is_empty();
-    let with_seed = known.clone().filter(|suite| seed.is_some() && simulates(suite));
+    let with_seed = known.clone().filter(|suite| seed.is_some_and(|seed| suite.runs_seed(seed)));
     with_seed.map(|suite| Suite { only_seed: seed, ..suite }).into_iter().chain(known).chain(others)
 }
 
@@ -185,7 +184,7 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         | Fault::MissLostLog
         | Fault::NeverReleaseDue
         | Fault::KeepDeletedTopics
-        | Fault::RefuseForEver => (WHOLE_GROUPS, "simulation", FRESH_SEEDS),
+        | Fault::RefuseForEver => (WHOLE_GROUPS, "simulation", MANY_SEEDS),
         Fault::BelieveOneClock => {
             (MESSAGING, "messaging", "clock::one_wrong_clock_never_makes_the_groups_time_wrong")
         }
@@ -233,7 +232,7 @@ impl Suite {
         if self.part == self.target() { String::new() } else { format!("{}::", self.part) }
     }
 
-    /// The first seed and the number of runs, to be printed.
+    /// The seed or the number of seeds, to be printed.
     pub(super) fn seeds(&self) -> Option<String> {
         let env = self.env.iter().map(|(name, value)| format!(" {name}={value}"));
         match self.tests {
@@ -241,6 +240,11 @@ impl Suite {
             _ if self.env.is_empty() => None,
             _ => Some(format!("{self}:{}", env.collect::<String>())),
         }
+    }
+
+    /// Whether the suite is a simulation, and `seed` is one of its usual seeds.
+    fn runs_seed(&self, seed: u64) -> bool {
+        self.env.iter().any(|(_, count)| count.parse().is_ok_and(|count| (1..=count).contains(&seed)))
     }
 
     /// Whether the suite has a test of this name.
@@ -299,5 +303,7 @@ mod tests {
             |fault| suites_for(fault, Some(7)).map(|suite| suite.only_seed).take(2).collect::<Vec<_>>();
         assert_eq!(seeds(Fault::StoreTwice), [Some(7), None]);
         assert_eq!(seeds(Fault::CutDamage), [None, None], "no simulation");
+        let first = suites_for(Fault::StoreTwice, Some(101)).next().expect("a suite");
+        assert_eq!(first.only_seed, None, "a machine that remembers nothing would not try this seed");
     }
 }

@@ -6,22 +6,17 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use mainstay_clusters::Step;
 
-use crate::cargo::cargo;
+use crate::cargo::{WORKSPACE, cargo};
 use crate::e2e;
+use crate::process::succeed;
 use crate::tally::Tally;
-use crate::test_programs::FEATURES;
 
 const CARGO_DENY: &str = "0.20.2";
 
 pub(super) fn check(tally: &mut Tally) -> Result<()> {
     tally.check("formatting", || succeed(cargo().args(["fmt", "--all", "--check"])));
     tally.check("clippy", || {
-        succeed(
-            cargo()
-                .args(["clippy", "--workspace", "--all-targets", "--locked"])
-                .args(FEATURES)
-                .args(["--", "-D", "warnings"]),
-        )
+        succeed(cargo().args(["clippy", "--all-targets"]).args(WORKSPACE).args(["--", "-D", "warnings"]))
     });
     tally.check("dependencies: bans, licenses, sources", || {
         let program = cargo_deny()?;
@@ -73,16 +68,14 @@ fn alerts() -> Result<()> {
 
 /// The path of cargo-deny in a fixed version, which is built into the cache the first time.
 fn cargo_deny() -> Result<PathBuf> {
-    let root = mainstay_clusters::cache_folder()?.join(format!("cargo-deny-{CARGO_DENY}"));
-    let program = root.join("bin/cargo-deny");
-    if !program.exists() {
+    let root = mainstay_clusters::ensure_cached(&format!("cargo-deny-{CARGO_DENY}"), |root| {
         let step = Step::start(format!("building cargo-deny {CARGO_DENY}"), "some minutes the first time");
         // A separate target folder, deleted afterwards, because the workspace can use nothing of it.
         let target = root.join("target");
         succeed(
             cargo()
                 .args(["install", "cargo-deny", "--version", CARGO_DENY, "--locked", "--quiet", "--root"])
-                .arg(&root)
+                .arg(root)
                 .arg("--target-dir")
                 .arg(&target)
                 // It runs for a second; optimising it would take minutes.
@@ -90,12 +83,7 @@ fn cargo_deny() -> Result<PathBuf> {
         )?;
         std::fs::remove_dir_all(target).context("remove cargo-deny's target folder")?;
         step.done();
-    }
-    Ok(program)
-}
-
-fn succeed(command: &mut Command) -> Result<()> {
-    let status = command.status().with_context(|| format!("start {:?}", command.get_program()))?;
-    ensure!(status.success(), "{:?} failed ({status})", command.get_program());
-    Ok(())
+        Ok(())
+    })?;
+    Ok(root.join("bin/cargo-deny"))
 }
