@@ -1,13 +1,19 @@
 # Publishes the images for x86-64 and 64-bit Arm, the command line and the chart, for a tag such as v0.1.0.
+# Nothing is published before the tagged commit has passed the tests of pull requests and those of the night.
 name: release
 on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
-  packages: write
+  contents: read
 jobs:
+  test:
+    uses: ./.github/workflows/test.yaml
+  nightly:
+    uses: ./.github/workflows/nightly.yaml
   build:
+    needs: [test, nightly]
+    permissions: {contents: read, packages: write}
     strategy:
       matrix:
         include:
@@ -28,11 +34,12 @@ jobs:
           path: mainstay-linux-${{ matrix.architecture }}
   publish:
     needs: build
+    permissions: {contents: write, packages: write}
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
-        with: {path: programs, merge-multiple: true}
+        with: {pattern: mainstay-linux-*, path: programs, merge-multiple: true}
       - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"${{ github.token }}"
       - name: Join the architectures, and publish a chart that names these images
         env:
@@ -45,4 +52,4 @@ jobs:
           done
           helm package charts/mainstay --version "$version" --app-version "$version"
           helm push "mainstay-$version.tgz" "oci://$registry/charts"
-          gh release create "$GITHUB_REF_NAME" --generate-notes programs/*
+          gh release create "$GITHUB_REF_NAME" --generate-notes programs/* LICENSE NOTICE
