@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
 const KUBERNETES_ADDS: &str = "\
 On Kubernetes, one `kubectl apply` starts these brokers. An operator then restarts lost pods, replaces lost volumes,
 promotes leaders in the modes Sync and Async, issues certificates, scales, and rolls out new versions under load.
-To see it, run `cargo xtask demo` as root, with Docker and kind, or with micromamba or Go on the PATH.";
+To see it, run `cargo xtask demo` as root, with Python 3, and with micromamba or Go on the PATH.";
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let started = Instant::now();
@@ -43,11 +43,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
          The first run takes some minutes, mostly for compiling.\n"
     );
     let is_on_kubernetes = !arguments.local
-        && match Provider::detect() {
-            Ok(_) => true,
+        && match Provider::detect().and_then(|_| clients::install("python")) {
+            Ok(()) => true,
             Err(error) if arguments.keep => return Err(error.context("--keep needs a Kubernetes")),
             Err(error) => {
-                println!("The brokers run on loopback, because there is no Kubernetes here: {error:#}.\n");
+                println!(
+                    "The brokers run on loopback, because this machine cannot run the demo on Kubernetes: {error:#}.\n"
+                );
                 false
             }
         };

@@ -164,7 +164,7 @@ fn crates(tally: &mut Tally, full_length: bool) -> Result<()> {
         let seed = fresh_seed();
         cargo.envs(FULL_LENGTH).env(FIRST_SEED, &seed).env("PROPTEST_RNG_SEED", &seed);
     }
-    tally.run_tests("cargo test", &mut cargo)
+    tally.run_slow_tests("cargo test", &mut cargo, if full_length { 15 } else { 1 })
 }
 
 /// Draws and prints a seed, unless the environment names one to repeat a run.

@@ -50,8 +50,7 @@ impl Selection {
 
     pub(crate) fn workloads(&self, language: &str) -> Vec<Workload> {
         let all: &[Workload] = if is_classic(language) { &classic::WORKLOADS } else { &WORKLOADS };
-        let wanted = all.iter().copied().filter(|workload| is_wanted(&self.names, workload.scenario.name));
-        wanted.filter(|workload| !self.timed || workload.is_timed()).collect()
+        all.iter().copied().filter(|workload| is_wanted(&self.names, workload.scenario.name)).collect()
     }
 
     /// The example goes with the client that it uses.

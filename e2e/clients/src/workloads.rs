@@ -81,7 +81,8 @@ pub(crate) const WORKLOADS: [Workload; 13] = [
     },
     Workload {
         scenario: Scenario { name: "push", ..PLAIN },
-        consume: &["--kind", "push", "--give-back", "1"],
+        // The visibility timeout of a push consumer is 60 s, so a wrong redelivery comes only then.
+        consume: &["--kind", "push", "--give-back", "1", "--until-idle", "66"],
         evidence: Evidence::Redeliveries,
         ..PLAIN_WORKLOAD
     },
@@ -127,11 +128,6 @@ impl Workload {
     /// Whether the pauses of its producer are recorded.
     pub(crate) fn shows_pauses(&self) -> bool {
         self.scenario.name == "normal"
-    }
-
-    /// Whether it has timings of its own.
-    pub(crate) fn is_timed(&self) -> bool {
-        self.shows_pauses() || matches!(self.evidence, Evidence::TransactionChecks | Evidence::Refusals)
     }
 
     /// Why the library of a language does not support this workload. `None` if it does.

@@ -134,9 +134,10 @@ pub(crate) fn require_local() -> Result<()> {
     packages::require_local_packages()
 }
 
-/// Whether this machine has kind or can build it.
+/// Whether this machine has kind, kubectl and helm, or can get them.
 pub(crate) fn can_have_kind() -> bool {
-    installed_kind().is_some() || command::find("go").is_some()
+    let has = |program| command::find(program).is_some();
+    has("go") || installed_kind().is_some() && (conda::is_available() || has("kubectl") && has("helm"))
 }
 
 /// Compiles the pause container's program to `binary`. It is static, because its image has nothing else.

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use mainstay_checker::timing;
 use mainstay_proto::control::StatusResponse;
 use rand::rngs::StdRng;
 
@@ -13,6 +14,7 @@ use crate::disk::{Disk, UnsyncedPages};
 use crate::log::{Log, seconds};
 use crate::network::Network;
 use crate::wait::HANG_LIMIT;
+use crate::world::MAX_RECOVERY;
 
 pub(crate) const MEMBERS: usize = 3;
 
@@ -152,7 +154,10 @@ impl Group {
         loop {
             let statuses = self.control.all().await;
             let missing = match condition(&statuses) {
-                Ok(found) => return Ok(found),
+                Ok(found) => {
+                    timing::record("wait for brokers", what, began.elapsed(), MAX_RECOVERY);
+                    return Ok(found);
+                }
                 Err(missing) => missing,
             };
             self.check_running()?;

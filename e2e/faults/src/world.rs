@@ -17,7 +17,7 @@ use crate::traffic::{CheckResult, Traffic};
 
 /// The subject of recorded pauses.
 pub(crate) const PRODUCER: &str = "grpc producer";
-/// The benchmark's bound for the time from a fault to the next acknowledged send.
+/// The benchmark's bound for the time from a fault to the next acknowledged send, or to recovered brokers.
 pub(crate) const MAX_RECOVERY: Duration = Duration::from_secs(30);
 /// A history with fewer acknowledged sends proves too little.
 const MIN_ACKNOWLEDGED: usize = 300;
@@ -96,6 +96,7 @@ impl<'a> World<'a> {
         group: &mut Group,
         traffic: Traffic,
     ) -> Result<CheckResult> {
+        self.record_pause(&traffic, "end of a scenario", Moment::now()).await?;
         let lacking = MIN_ACKNOWLEDGED.saturating_sub(traffic.progress().counts().acknowledged);
         traffic.acknowledge_more(lacking.max(50)).await?;
         let result = traffic.finish(self.log).await?;

@@ -4,20 +4,28 @@
 
 use std::collections::VecDeque;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
 use super::{MAX_LINES, Tally};
 use crate::process;
 
+/// Tests that print nothing for this long hang.
+const MAX_SILENCE: Duration = Duration::from_secs(20 * 60);
+
 impl Tally {
     /// Runs the tests of `command`, and shows their output. A command that runs no test has failed.
     pub(crate) fn run_tests(&mut self, name: &str, command: &mut Command) -> Result<()> {
+        self.run_slow_tests(name, command, 1)
+    }
+
+    /// The same for tests that may be silent `factor` times as long.
+    pub(crate) fn run_slow_tests(&mut self, name: &str, command: &mut Command, factor: u32) -> Result<()> {
         println!("\n--- {name}");
         let (started, passed, failed) = (Instant::now(), self.passed, self.failures.len());
         let mut last_lines = VecDeque::new();
-        let status = process::follow(command, |line| {
+        let status = process::follow(command, MAX_SILENCE * factor, |line| {
             println!("{line}");
             self.read_line(line);
             last_lines.push_back(line.to_owned());

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
@@ -40,7 +40,7 @@ fn run_part(part: Part, arguments: &Arguments) -> Result<Tally> {
     let mut command = Command::new(process::THIS_PROGRAM);
     command.args(["test", &name, "--report"]).arg(report.path());
     command.arg("--run-dir").arg(&arguments.location.run_dir).args(arguments.all.then_some("--all"));
-    let status = process::follow(&mut command, |line| println!("{name:<10} | {line}"))?;
+    let status = process::follow(&mut command, Duration::MAX, |line| println!("{name:<10} | {line}"))?;
     ensure!(status.success(), "the part {name} ended without results ({status})");
     let mut tally: Tally = serde_json::from_slice(&std::fs::read(report.path())?)?;
     ensure!(!tally.is_empty(), "no test was run");

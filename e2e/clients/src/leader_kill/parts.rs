@@ -82,7 +82,7 @@ impl User {
 }
 
 /// The idle time of a consumer only begins when everything has arrived. It is for what must not come, so it is longer
-/// than the visibility timeout and a freeze of the machine together.
+/// than the visibility timeout and a freeze of the machine together. The push workload has its own idle time.
 const RECEIVING: &str = "--batch 8 --invisible 10 --wait 5 --until-idle 20 --in-flight 4";
 
 const CLASSIC_RECEIVING: &str = "--kind push --until-idle 3";

@@ -10,7 +10,7 @@ use crate::broker::{Flush, Mode, Setup};
 use crate::client::produce::{Kind, Load};
 use crate::group::{Disks, Group, MEMBERS};
 use crate::traffic::{CheckResult, GROUP, Traffic};
-use crate::world::World;
+use crate::world::{MAX_RECOVERY, PRODUCER, World};
 
 const TOPIC: &str = "later";
 const DELAY: Duration = Duration::from_secs(2);
@@ -62,9 +62,13 @@ async fn wrong_from_the_start(
     group.start_stopped()?;
     group.wait_healthy().await?;
     traffic.acknowledge_more(50).await?;
+    let ordered = Moment::now();
     group.control.transfer_leadership(wrong).await?;
+    let transferred = Moment::now();
     world.log.print(format!("a broker with a clock off by {hours:+} h is the leader"));
-    world.record_pause(traffic, "new leader with a wrong clock", Moment::now()).await?;
+    // The old leader may have acknowledged a send that began during the transfer.
+    let took = transferred.since(ordered) + traffic.acknowledged_after(transferred).await?;
+    timing::record("new leader with a wrong clock", PRODUCER, took, MAX_RECOVERY);
     traffic.acknowledge_more(SENDS_PER_CLOCK).await?;
     group.brokers[wrong].set_clock(0)?;
     Ok(())

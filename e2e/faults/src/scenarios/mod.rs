@@ -70,7 +70,7 @@ pub(crate) const FAULTS: &[Scenario] = &[
     Scenario {
         name: "flapping",
         description: "random links are blocked, others every 300 ms",
-        timed: false,
+        timed: true,
         run: |world| Box::pin(partitions::flapping(world)),
     },
     Scenario {
@@ -112,7 +112,7 @@ pub(crate) const FAULTS: &[Scenario] = &[
     Scenario {
         name: "forgetful_voter",
         description: "flush Async: a broker that lost acknowledged entries must not vote before it has them again",
-        timed: false,
+        timed: true,
         run: |world| Box::pin(power_cuts::forgetful_voter(world)),
     },
     Scenario {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mainstay_checker::{Durability, Moment, Options, check_with, timing};
 use rand::Rng;
 
@@ -18,6 +18,8 @@ use crate::world::World;
 /// With flush `Async`, messages that were acknowledged in this time before a power cut of all machines may be lost. It
 /// is twice the flush interval, because a flush takes time.
 const WINDOW: Duration = Duration::from_secs(FLUSH_INTERVAL.as_secs() * 2);
+/// This many syncs of one disk include a whole flush of the log, which syncs more than one file.
+const SYNCS_WITH_A_FLUSH: u64 = 5;
 
 async fn begin(world: &mut World<'_>, flush: Flush) -> Result<(Group, Traffic)> {
     let group = world.group((Mode::Raft, flush), Disks::Simulated).await?;
@@ -117,10 +119,13 @@ pub(super) async fn flush_window(world: &mut World<'_>) -> Result<()> {
     let (mut group, mut traffic) = begin(world, Flush::Async).await?;
     traffic.expect_loss();
     traffic.acknowledge_more(250).await?;
-    if timing::is_measured() {
-        // Only messages that are older than the window can break its bound.
-        tokio::time::sleep(WINDOW).await;
-    }
+    let flushed_until = Moment::now();
+    let syncs = |broker| group.disk(broker).counts().syncs;
+    let so_far: Vec<u64> = (0..MEMBERS).map(syncs).collect();
+    // Only messages that are older than the window can break its bound.
+    tokio::time::sleep(WINDOW).await;
+    let has_flushed = |broker: usize| syncs(broker) >= so_far[broker] + SYNCS_WITH_A_FLUSH;
+    traffic.wait("a flush on every disk", |_| (0..MEMBERS).all(has_flushed).then_some(())).await?;
     // The disks keep nothing from here on. Otherwise, a flush just before the brokers die could leave nothing to lose.
     let set_fsync = |group: &Group, mode| (0..MEMBERS).for_each(|broker| group.disk(broker).set_fsync(mode));
     set_fsync(&group, FsyncMode::Lies);
@@ -135,18 +140,16 @@ pub(super) async fn flush_window(world: &mut World<'_>) -> Result<()> {
     let result = world.recover_and_check(&mut group, traffic).await?;
     let lost: BTreeSet<String> = result.report.lost().into_iter().map(str::to_owned).collect();
     let sends = || result.histories.iter().flat_map(|history| &history.sends);
-    let oldest = sends()
-        .filter(|send| lost.contains(&send.id))
-        .filter_map(|send| send.call.completed)
-        .map(|completed| before.since(completed))
-        .max()
-        .unwrap_or_default();
+    let first_lost =
+        sends().filter(|send| lost.contains(&send.id)).filter_map(|send| send.call.completed).min();
+    let first_lost = first_lost.context("no message was lost, so nothing was tested")?;
+    let oldest = before.since(first_lost);
     world.log.print(format!(
         "{} acknowledged messages lost, the oldest was acknowledged {} before the power cut",
         lost.len(),
         seconds(oldest)
     ));
-    ensure!(!lost.is_empty(), "no message was lost, so nothing was tested");
+    ensure!(first_lost > flushed_until, "a message was lost although every disk had flushed it");
     timing::record("power cut of all brokers", "age of the oldest lost message", oldest, WINDOW);
     // Apart from the lost messages there must be no violation: every offset has one message, and all consumer groups
     // see the same.

@@ -1,10 +1,26 @@
 //! Runs the program `mainstay` against the brokers of a deployment.
 
-use anyhow::{Result, bail};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
 use mainstay_checker::timing;
 
 use super::{Credentials, Deployment};
 use crate::wait::{first_answer, wait_for};
+
+/// Runs a `message receive --raw` until it prints a body. The output of a failed call counts, too: the program prints
+/// before it acknowledges, and an acknowledgement that timed out may have consumed the message.
+pub(crate) fn first_message(receive: &mut Command) -> Result<String> {
+    let mut failed = 0;
+    let body = first_answer("a message", || {
+        let result = receive.output()?;
+        failed += u64::from(!result.status.success());
+        ensure!(!result.stdout.is_empty(), "there is none: {}", String::from_utf8_lossy(&result.stderr));
+        Ok(String::from_utf8_lossy(&result.stdout).into_owned())
+    })?;
+    timing::record_count("command line", "failed receives", failed, 0);
+    Ok(body)
+}
 
 impl Deployment<'_> {
     /// Runs the program `mainstay` until it succeeds. A call that failed may have had its effect, so the command must
@@ -32,16 +48,7 @@ impl Deployment<'_> {
     fn try_mainstay_as(&self, user: Option<&Credentials>, arguments: &[&str]) -> Result<String> {
         let mut failures = Vec::new();
         for broker in self.brokers.iter().rev() {
-            let host = format!("{broker}.{}-peers.{}.svc.cluster.local", self.name, self.namespace);
-            let mut command = self.world.cluster().client_command(self.world.cli().as_os_str())?;
-            command
-                .env("MAINSTAY_ENDPOINT", self.endpoint())
-                .env("MAINSTAY_ADMIN_ENDPOINT", format!("{host}:8082"))
-                .envs(self.internal_access.clone())
-                .args(arguments);
-            if let Some(user) = user {
-                user.add_to(&mut command);
-            }
+            let mut command = self.command(broker, user, arguments)?;
             match mainstay_clusters::output(&mut command) {
                 Ok(printed) => return Ok(printed),
                 Err(error) => failures.push(format!("{broker}: {error:#}")),
@@ -53,6 +60,20 @@ impl Deployment<'_> {
             self.name,
             failures.join("; ")
         )
+    }
+
+    fn command(&self, broker: &str, user: Option<&Credentials>, arguments: &[&str]) -> Result<Command> {
+        let host = format!("{broker}.{}-peers.{}.svc.cluster.local", self.name, self.namespace);
+        let mut command = self.world.cluster().client_command(self.world.cli().as_os_str())?;
+        command
+            .env("MAINSTAY_ENDPOINT", self.endpoint())
+            .env("MAINSTAY_ADMIN_ENDPOINT", format!("{host}:8082"))
+            .envs(self.internal_access.clone())
+            .args(arguments);
+        if let Some(user) = user {
+            user.add_to(&mut command);
+        }
+        Ok(command)
     }
 
     /// Checks that the brokers reject a command with this reason. Other errors, such as timeouts, prove nothing.
@@ -67,12 +88,8 @@ impl Deployment<'_> {
     /// timeout.
     pub(crate) fn receive(&self, user: Option<&Credentials>, topic: &str, group: &str) -> Result<String> {
         let receive = ["message", "receive", topic, "--group", group, "--invisible=10", "--raw"];
-        let mut body = String::new();
-        wait_for(&format!("a message of {topic}"), || {
-            body = self.mainstay_as(user, &receive)?;
-            Ok(body.is_empty().then(|| "there is none".into()))
-        })?;
-        Ok(body)
+        let broker = self.brokers.last().context("there is no broker")?;
+        first_message(&mut self.command(broker, user, &receive)?)
     }
 
     pub fn create_topic(&self, topic: &str, queues: u32) -> Result<()> {

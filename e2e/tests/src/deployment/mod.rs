@@ -10,17 +10,21 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use mainstay_checker::Moment;
+use mainstay_checker::{Moment, timing};
 use mainstay_clusters::wait_until;
 use serde_json::Value;
 
 pub use self::brokers::Leader;
+pub(crate) use self::command_line::first_message;
 pub use self::credentials::Credentials;
 use crate::log::log;
 use crate::scenarios::{manifest, namespace};
 use crate::sigkill;
 use crate::wait::{LIMIT, timeout_option, wait_for};
 use crate::world::World;
+
+/// How long an event is awaited even from an operator that has lost its lease.
+const EVENT_PATIENCE: Duration = Duration::from_secs(15);
 
 /// A `BrokerCluster` in its own namespace. [`Deployment::remove`] deletes both.
 #[derive(Debug)]
@@ -228,18 +232,26 @@ impl<'w> Deployment<'w> {
     }
 
     /// Waits for an event of the operator whose reason or message contains `words`. An operator that loses its lease
-    /// between an action and its event never writes the event.
-    pub(crate) fn wait_event(&self, words: &str) -> Result<()> {
+    /// between an action and its event never writes the event. `since` must be taken just before the cause of the action.
+    pub(crate) fn wait_event(&self, words: &str, since: Instant) -> Result<()> {
+        let began = Instant::now();
         wait_for(&format!("an event with '{words}'"), || {
+            let is_overdue = began.elapsed() > EVENT_PATIENCE;
             let events = self.events()?;
             let is_found = events.iter().any(|(reason, note)| reason.contains(words) || note.contains(words));
-            Ok((!is_found && !self.operator_was_interrupted()).then(|| format!("{events:?}")))
+            let is_done = is_found || (is_overdue && self.operator_was_interrupted_since(since));
+            Ok((!is_done).then(|| format!("{events:?}")))
         })
     }
 
     /// Whether the operator has lost its lease, and so its memory, since the deployment was created.
     pub(crate) fn operator_was_interrupted(&self) -> bool {
-        let was_interrupted = self.world.operator_lost_lease(self.created);
+        self.operator_was_interrupted_since(self.created)
+    }
+
+    /// A measurement has the machine to itself, so a lost lease excuses nothing there.
+    fn operator_was_interrupted_since(&self, moment: Instant) -> bool {
+        let was_interrupted = !timing::is_measured() && self.world.operator_lost_lease(moment);
         if was_interrupted {
             log("the operator has lost its lease meanwhile");
         }

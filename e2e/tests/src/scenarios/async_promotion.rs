@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use mainstay_checker::{Durability, History, Moment, Options, Report, timing};
@@ -73,7 +73,8 @@ fn tail_not_replicated(world: &World) -> Result<()> {
     traffic.add_producer_on(&deployment, &local, &old.node, &deployment.broker_address(&old.pod)?)?;
     let undisturbed = traffic.run_undisturbed()?;
 
-    let (isolating, tail) = cut_off_tail(&deployment, &mut traffic, &old.pod)?;
+    let began = Instant::now();
+    let (isolating, old_epoch, tail) = cut_off_tail(&deployment, &mut traffic, &old.pod)?;
     traffic.wait_all_acknowledged_after(Moment::now())?;
     // The old leader quarantines its tail only after it has become a follower.
     let quarantined = first_answer("the tail to be quarantined", || {
@@ -96,6 +97,14 @@ fn tail_not_replicated(world: &World) -> Result<()> {
     let event = "async leader cut off";
     // The last history is that of the producer on the isolated node.
     let connected = &histories[..histories.len() - 1];
+    let elections = deployment.leader(0)?.epoch.abs_diff(old_epoch);
+    timing::record_count(event, "changes of the leader", elections, 1);
+    // A freeze of the machine may depose the new leader as well, and then its tail is quarantined, too.
+    if elections > 1 {
+        log(format_args!("{elections} epochs have begun since the isolation, so later sends may be lost"));
+    } else {
+        ensure_later_sends_kept(&report, connected, isolating.end)?;
+    }
     pauses::record_failover(event, connected, &undisturbed, isolating.end, None);
     timing::record_count(
         event,
@@ -103,18 +112,18 @@ fn tail_not_replicated(world: &World) -> Result<()> {
         lost_outside(&report, &histories, &isolating),
         0,
     );
-    check_reported(&deployment, missing as u64)?;
+    check_reported(&deployment, missing as u64, began)?;
     deployment.remove()
 }
 
-/// Isolates the pod as the leader until another one leads. Returns the time that the isolation took to begin, and the
-/// message ids that the pod has acknowledged alone. A freeze of the machine may use up its lease before it has
-/// acknowledged any, and then it is isolated again.
+/// Isolates the pod as the leader until another one leads. Returns the time that the isolation took to begin, the
+/// pod's epoch, and the message ids that it has acknowledged alone. A freeze of the machine may use up its lease before
+/// it has acknowledged any, and then it is isolated again.
 fn cut_off_tail(
     deployment: &Deployment<'_>,
     traffic: &mut Traffic,
     pod: &str,
-) -> Result<(Range<Moment>, BTreeSet<String>)> {
+) -> Result<(Range<Moment>, u64, BTreeSet<String>)> {
     let cluster = deployment.world().cluster();
     for _ in 0..3 {
         let old = deployment.make_leader(pod)?;
@@ -136,7 +145,7 @@ fn cut_off_tail(
         cluster.wait_for_node(&old.node, true, LIMIT)?;
         deployment.wait_healthy(LIMIT)?;
         if !tail.is_empty() {
-            return Ok((connected..isolated, tail));
+            return Ok((connected..isolated, old.epoch, tail));
         }
     }
     bail!("the isolated leader acknowledged nothing, so nothing was tested")
@@ -163,6 +172,16 @@ fn quarantined_messages(deployment: &Deployment<'_>) -> Result<BTreeSet<String>>
     Ok(ids.into_iter().collect())
 }
 
+/// Checks that no send of these clients is lost that began after the isolation. It cannot have reached the old leader.
+fn ensure_later_sends_kept(report: &Report, connected: &[History], isolated: Moment) -> Result<()> {
+    let lost: BTreeSet<&String> = report.groups.values().flat_map(|group| &group.quarantined).collect();
+    for send in connected.iter().flat_map(|history| &history.sends) {
+        let is_lost = send.call.invoked > isolated && lost.contains(&send.id);
+        ensure!(!is_lost, "the new leader acknowledged a message that was never received: {send:?}");
+    }
+    Ok(())
+}
+
 /// Counts the quarantined messages that the old leader should have replicated, because it acknowledged them before the
 /// isolation, and those that the new leader has acknowledged to a client that sent them again. Only times tell them
 /// from the rest of the tail, and a slow machine shifts times.
@@ -179,7 +198,7 @@ fn lost_outside(report: &Report, histories: &[History], isolating: &Range<Moment
 }
 
 /// Waits until the brokers, a condition, the status of the broker group and an event report the quarantined tail.
-fn check_reported(deployment: &Deployment<'_>, missing: u64) -> Result<()> {
+fn check_reported(deployment: &Deployment<'_>, missing: u64, since: Instant) -> Result<()> {
     first_answer("the quarantined tail to be reported", || {
         let reported: u64 = deployment.brokers()?.iter().map(|broker| broker.quarantined_records).sum();
         ensure!(reported >= missing, "{missing} messages are missing, {reported} records are reported");
@@ -189,5 +208,5 @@ fn check_reported(deployment: &Deployment<'_>, missing: u64) -> Result<()> {
         ensure!(!listed[0].is_null(), "the BrokerGroup's status lists no quarantined tail");
         Ok(())
     })?;
-    deployment.wait_event("Quarantine")
+    deployment.wait_event("Quarantine", since)
 }

@@ -1,6 +1,8 @@
 //! Invalid manifests. The API server rejects them with the name of the field, or a condition and an event report the
 //! problem. Running brokers are not affected.
 
+use std::time::Instant;
+
 use anyhow::{Result, bail, ensure};
 
 use super::{ONE_REPLICA, Scenario, Scope, manifest};
@@ -43,9 +45,10 @@ fn run(world: &World) -> Result<()> {
 /// A configuration key that only brokers can recognise as wrong.
 fn unknown_key(deployment: &mut Deployment<'_>) -> Result<()> {
     let before = deployment.processes()?;
+    let patched = Instant::now();
     deployment.patch_spec(r#"{"config": {"topics.auto_creation": true}}"#)?;
     deployment.wait_problem("Ready", "InvalidSpec", &["topics.auto_creation"])?;
-    deployment.wait_event("topics.auto_creation")?;
+    deployment.wait_event("topics.auto_creation", patched)?;
     ensure!(deployment.processes()? == before, "the running broker was replaced because of an invalid spec");
     deployment.create_topic("still-works", 1)?;
     deployment.mainstay(&["message", "send", "still-works", "hello"])?;

@@ -147,6 +147,11 @@ pub fn timed() -> Vec<Scenario> {
         certificates::LOST,
         maintenance::SCENARIO,
         upgrade::SCENARIO,
+        plugin::SCENARIO,
+        declarations::SCENARIO,
+        monitoring::SCENARIO,
+        bad_specs::SCENARIO,
+        operator_down::SCENARIO,
     ]
 }
 

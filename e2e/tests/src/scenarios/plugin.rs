@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
-use mainstay_checker::Moment;
+use mainstay_checker::{Moment, timing};
 use mainstay_clusters::output;
 
 use super::{Scenario, Scope, THREE_REPLICAS, steady_leader};
-use crate::deployment::{Deployment, condition};
+use crate::deployment::{Deployment, condition, first_message};
 use crate::traffic::{Traffic, TrafficOptions};
 use crate::wait::{LIMIT, first_answer, wait_for};
 use crate::world::World;
@@ -44,13 +45,23 @@ impl<'a> Plugin<'a> {
 
     /// Runs the command until it succeeds.
     fn run(&self, line: &str) -> Result<String> {
-        first_answer(&format!("`kubectl mainstay {line}` to succeed"), || self.run_once(line))
+        let mut failed = 0;
+        let printed = first_answer(&format!("`kubectl mainstay {line}` to succeed"), || {
+            self.run_once(line).inspect_err(|_| failed += 1)
+        })?;
+        timing::record_count("kubectl plugin", "failed calls", failed, 0);
+        Ok(printed)
     }
 
     fn run_once(&self, line: &str) -> Result<String> {
+        output(&mut self.command(line))
+    }
+
+    fn command(&self, line: &str) -> Command {
         let mut kubectl = self.deployment.world().cluster().kubectl_command();
         kubectl.env("PATH", &self.folder).current_dir(&self.folder).arg("mainstay").args(line.split(' '));
-        output(kubectl.args(["-n", self.deployment.namespace()]))
+        kubectl.args(["-n", self.deployment.namespace()]);
+        kubectl
     }
 }
 
@@ -61,10 +72,8 @@ fn run(world: &World) -> Result<()> {
     for line in ["topic create orders", "topic create notes", "message send notes hello"] {
         plugin.run(line)?;
     }
-    wait_for("the message", || {
-        Ok(Some(plugin.run("message receive notes --group readers")?)
-            .filter(|found| !found.contains("hello")))
-    })?;
+    let received = first_message(&mut plugin.command("message receive notes --group readers --raw"))?;
+    ensure!(received.contains("hello"), "received: {received}");
     let options = TrafficOptions {
         rate: Some(20),
         user: Some(deployment.administrator()?),

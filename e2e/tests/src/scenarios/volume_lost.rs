@@ -1,6 +1,8 @@
 //! A follower loses its volume while messages flow. Its pod comes back as a new node, and the operator replaces the
 //! lost node by it. Then the leader is killed, so the new node must have the acknowledged messages.
 
+use std::time::Instant;
+
 use anyhow::{Context, Result, ensure};
 
 use super::{Scenario, Scope};
@@ -55,11 +57,12 @@ fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Resul
         let named = follower.and_then(|member| member.member.clone().zip(member.node_id.clone()));
         named.with_context(|| format!("no follower has a name and a node id: {members:?}"))
     })?;
+    let lost = Instant::now();
     deployment.lose_volume(&pod)?;
     let took = deployment.wait_replaced(&pod, &old)?;
     log(format_args!("{pod} was replaced by a new node after {:.1} s", took.as_secs_f64()));
     traffic.wait_more(500)?;
-    check_reported(&deployment, replacement)?;
+    check_reported(&deployment, replacement, lost)?;
 
     // After a freeze, the new node may have won an election, and its death would prove nothing.
     let before = deployment.make_leader(&leader.pod)?;
@@ -74,7 +77,7 @@ fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Resul
 }
 
 /// Checks the event about the replacement. A forced membership must also be in the status of the broker group.
-fn check_reported(deployment: &Deployment<'_>, replacement: Replacement) -> Result<()> {
+fn check_reported(deployment: &Deployment<'_>, replacement: Replacement, since: Instant) -> Result<()> {
     let group = deployment.get("brokergroups")?;
     let forced = &group["items"][0]["status"]["membership"];
     let expected = match replacement {
@@ -91,5 +94,5 @@ fn check_reported(deployment: &Deployment<'_>, replacement: Replacement) -> Resu
         ensure!((nodes, copies) == (2, Some(2)), "the forced membership in the status is {forced}");
         log(format_args!("membership {} was forced: {}", forced["version"], text(&forced["reason"])));
     }
-    deployment.wait_event(expected)
+    deployment.wait_event(expected, since)
 }

@@ -19,6 +19,10 @@ pub(super) struct Classic {
     pub(super) stream: TcpStream,
     pub(super) unread: Vec<Frame>,
     pub(super) user: Option<&'static str>,
+    /// Whether the leader may change, which can leave an outcome unknown before any deadline.
+    pub(super) expects_elections: bool,
+    /// Whether the broker has given up a request of this client.
+    pub(super) was_given_up: bool,
     address: SocketAddr,
     /// The start of the next frame. It is kept here, so that waiting for a frame can be cancelled.
     buffer: BytesMut,
@@ -41,13 +45,28 @@ impl Classic {
     pub(super) async fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).await.unwrap();
         stream.set_nodelay(true).unwrap();
-        Self { stream, unread: Vec::new(), user: None, address, buffer: BytesMut::new(), opaque: 0 }
+        Self {
+            stream,
+            unread: Vec::new(),
+            user: None,
+            expects_elections: false,
+            was_given_up: false,
+            address,
+            buffer: BytesMut::new(),
+            opaque: 0,
+        }
     }
 
     /// Connects again after the broker has closed the connection in the middle of a frame that began at `began`.
     pub(super) async fn reconnect(&mut self, began: Instant, error: &io::Error) {
         assert!(began.elapsed() >= LONGER_DEADLINE, "{error}");
-        *self = Self { user: self.user, opaque: self.opaque, ..Self::connect(self.address).await };
+        *self = Self {
+            user: self.user,
+            expects_elections: self.expects_elections,
+            was_given_up: true,
+            opaque: self.opaque,
+            ..Self::connect(self.address).await
+        };
     }
 
     /// Returns the request's opaque.
@@ -102,10 +121,22 @@ impl Classic {
                 self.response(opaque).await
             };
             match exchange.await {
-                Ok(response) if is_final(&response) || !is_given_up(&frame, &response, began.elapsed()) => {
-                    return response;
+                Ok(response) => {
+                    let took = began.elapsed();
+                    if !is_given_up(&frame, &response, took) {
+                        return response;
+                    }
+                    let (code, remark) = (frame.code, &response.remark);
+                    assert!(
+                        took >= SHORTEST_DEADLINE || self.expects_elections,
+                        "{code} after {took:?}: {remark}"
+                    );
+                    self.was_given_up = true;
+                    if is_final(&response) {
+                        return response;
+                    }
+                    assert!(Instant::now() < deadline, "{code}: {remark}");
                 }
-                Ok(response) => assert!(Instant::now() < deadline, "{}: {}", frame.code, response.remark),
                 Err(error) => self.reconnect(began, &error).await,
             }
         }
@@ -138,6 +169,19 @@ impl Classic {
 
     pub(super) async fn json(&mut self, frame: Frame) -> Value {
         serde_json::from_slice(&self.ok(frame).await.body).unwrap()
+    }
+
+    /// Joins the group, and waits until the broker announces that to this client.
+    pub(super) async fn join(&mut self, client: &str) {
+        // The broker tries only once to announce a change.
+        repeat_if_stalled("a new member is notified", async |pass, stalls| {
+            if pass > 0 {
+                self.ok(unregister(client)).await;
+            }
+            self.ok(heartbeat(client)).await;
+            stalls.unless_seen(self.called(NOTIFY_CONSUMER_IDS_CHANGED)).await
+        })
+        .await;
     }
 
     pub(super) async fn members(&mut self) -> Value {

@@ -47,20 +47,26 @@ async fn an_invalid_frame_ends_only_its_own_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_sends_are_stored_in_order_although_their_sender_disconnects() {
     let (server, mut client) = start().await;
-    let mut sender = Classic::connect(server.classic()).await;
+    let mut next = 0;
     // The broker drops a send that misses its deadline.
-    let stalls = Stalls::watch();
-    for number in 0..1000 {
-        sender.begin(Frame { kind: FrameKind::OneWay, ..send(number.to_string(), "") }).await;
-    }
-    drop(sender);
-    let mut stored: Vec<u32> = Vec::new();
-    while stored.len() < 1000
-        && let Some(pulled) = stalls.unless_seen(client.ok(held_pull("t", stored.len() as u64))).await
-    {
-        stored.extend(bodies(&pulled).iter().map(|body| body.parse::<u32>().unwrap()));
-    }
-    assert!(stored.is_sorted_by(|a, b| a < b), "{stored:?}");
+    repeat_if_stalled("all sends are stored", async |pass, stalls| {
+        let prefix = format!("{pass}:");
+        let mut sender = Classic::connect(server.classic()).await;
+        for number in 0..1000 {
+            sender.begin(Frame { kind: FrameKind::OneWay, ..send(format!("{prefix}{number}"), "") }).await;
+        }
+        drop(sender);
+        let mut stored: Vec<u32> = Vec::new();
+        while stored.len() < 1000 {
+            let pulled = stalls.unless_seen(client.ok(held_pull("t", next))).await?;
+            next = number(&pulled, "nextBeginOffset");
+            let own = bodies(&pulled).into_iter().filter_map(|body| body.strip_prefix(prefix.as_str()));
+            stored.extend(own.map(|body| body.parse::<u32>().unwrap()));
+            assert!(stored.is_sorted_by(|a, b| a < b), "{stored:?}");
+        }
+        Some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

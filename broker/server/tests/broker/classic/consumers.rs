@@ -1,5 +1,6 @@
 //! Pulls, offsets, members, retries and POP.
 
+use mainstay_checker::timing;
 use mainstay_messaging::{Command, Trim};
 use mainstay_remoting::Language;
 
@@ -82,32 +83,42 @@ async fn a_pull_is_never_filtered_by_an_outdated_subscription() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_broker_groups_tell_the_same_members_and_announce_changes() {
     let servers = server::start_pair().await;
-    let (mut a, mut b) =
-        (Classic::connect(servers[0].classic()).await, Classic::connect(servers[1].classic()).await);
+    let mut a = Classic::connect(servers[0].classic()).await;
+    a.join("a").await;
     // The broker does not announce a change that has missed its deadline.
-    let stalls = Stalls::watch();
-    a.ok(heartbeat("a")).await;
-    stalls.unless_seen(a.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
-    b.ok(heartbeat("b")).await;
-    for client in [&mut a, &mut b] {
-        stalls.unless_seen(client.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
-        assert_eq!(client.members().await, json!(["a", "b"]));
-    }
-    // Member `a` has a second connection, which ends as well.
-    let mut second = Classic::connect(servers[1].classic()).await;
-    second.ok(heartbeat("a")).await;
-    second.ok(on_queue(UNREGISTER_CLIENT, "t").with("clientID", "a").with("disconnected", true)).await;
-    drop(b);
-    stalls.unless_seen(a.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
-    let members = a.members().await;
-    assert!(members == json!(["a"]) || stalls.seen(), "{members}");
+    repeat_if_stalled("a member's arrival and departure are announced", async |pass, stalls| {
+        let (name, mut b) = (format!("b{pass}"), Classic::connect(servers[1].classic()).await);
+        if pass > 0 {
+            b.ok(unregister(&format!("b{}", pass - 1))).await;
+            a.ok(heartbeat("a")).await;
+            a.unread.clear();
+        }
+        b.ok(heartbeat(&name)).await;
+        for client in [&mut a, &mut b] {
+            stalls.unless_seen(client.called(NOTIFY_CONSUMER_IDS_CHANGED)).await?;
+            assert_eq!(client.members().await, json!(["a", name]));
+        }
+        // Member `a` has a second connection, which ends as well.
+        let mut second = Classic::connect(servers[1].classic()).await;
+        second.ok(heartbeat("a")).await;
+        second.ok(unregister("a").with("disconnected", true)).await;
+        drop(b);
+        // The announcement of an earlier change may come late.
+        loop {
+            stalls.unless_seen(a.called(NOTIFY_CONSUMER_IDS_CHANGED)).await?;
+            let members = a.members().await;
+            if members != json!(["a", name]) {
+                assert_eq!(members, json!(["a"]));
+                return Some(());
+            }
+        }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
     let (server, mut client) = start().await;
-    // The broker does not count a message whose request has missed its deadline.
-    let stalls = Stalls::watch();
     let mut offset = store_first(&mut client).await;
     assert_eq!(client.call(send_back(offset, 1).with("originMsgId", "other")).await.code, SYSTEM_ERROR);
     client.begin(Frame { language: Language::GO, ..send_back(1 << 60, 1) }).await;
@@ -126,6 +137,10 @@ async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
     assert_eq!(client.unread, [], "the Go client would take a refusal for success");
 
     client.call(send("a", "TIMER_DELAY_SEC=x")).await;
+    // The broker does not count a message whose request has missed its deadline.
+    if client.was_given_up && !timing::is_measured() {
+        return;
+    }
     for (name, expected) in [
         (r#"messages_in_total{topic="t"}"#, 1),
         (r#"sends_failed_total{topic="t",code="MESSAGE_ILLEGAL"}"#, 1),
@@ -133,8 +148,7 @@ async fn a_failed_message_comes_again_and_then_is_a_dead_letter() {
         (r#"consumer_dead_letters_total{consumer_group="g",topic="t"}"#, 1),
         (r#"messages_out_total{consumer_group="g",topic="%DLQ%g"}"#, 3),
     ] {
-        let counted = stalls.unless_seen(server.metric(&format!("mainstay_{name}"))).await;
-        assert!(counted.is_none_or(|counted| counted == expected), "{name}: {counted:?}");
+        assert_eq!(server.metric(&format!("mainstay_{name}")).await, expected, "{name}");
     }
 }
 
@@ -162,19 +176,18 @@ async fn one_way_commits_take_effect_in_order_and_before_the_offset_is_read() {
     let (_server, mut client) = start().await;
     client.once(send("a", "")).await;
     client.once(send("b", "")).await;
-    client.ok(commit(0)).await;
-    // The broker drops a commit that misses its deadline.
-    let stalls = Stalls::watch();
     for offsets in [[1, 0], [1, 2]] {
-        let [first, second] =
-            offsets.map(|offset| Frame { kind: FrameKind::OneWay, ..commit(offset) }.encode());
-        client
-            .stream
-            .write_all(&[first, second, on_queue(QUERY_CONSUMER_OFFSET, "t").encode()].concat())
-            .await
-            .unwrap();
-        let response = client.response(0).await.unwrap();
-        assert!(stalls.seen() || number(&response, "offset") == offsets[1], "{response:?}");
+        // The broker drops a commit that misses its deadline.
+        repeat_if_stalled(&format!("the last of the commits {offsets:?} is read"), async |_, _| {
+            client.ok(commit(0)).await;
+            let [first, second] =
+                offsets.map(|offset| Frame { kind: FrameKind::OneWay, ..commit(offset) }.encode());
+            let frames = [first, second, on_queue(QUERY_CONSUMER_OFFSET, "t").encode()].concat();
+            client.stream.write_all(&frames).await.unwrap();
+            let response = client.response(0).await.unwrap();
+            (response.code == SUCCESS && number(&response, "offset") == offsets[1]).then_some(())
+        })
+        .await;
     }
 }
 

@@ -11,6 +11,7 @@ async fn connect(group: &Group, node: usize) -> Classic {
 async fn start_group(plan: Plan) -> (Group, usize) {
     let group = Group::start(plan).await;
     let mut client = connect(&group, 0).await;
+    client.expects_elections = true;
     until("the topic exists", async || (client.call(create_topic(1)).await.code == SUCCESS).then_some(()))
         .await;
     until("all replicas know the protocol", async || {
@@ -25,11 +26,9 @@ async fn start_group(plan: Plan) -> (Group, usize) {
 async fn members_locks_offsets_and_held_pulls_survive_the_leader() {
     let (mut group, leader) = start_group(Plan::failover()).await;
     let (mut a, mut b) = (connect(&group, leader).await, connect(&group, leader + 1).await);
+    (a.expects_elections, b.expects_elections) = (true, true);
     a.ok(heartbeat("a")).await;
-    // The broker tries only once to tell a client of another replica.
-    let stalls = Stalls::watch();
-    b.ok(heartbeat("b")).await;
-    stalls.unless_seen(b.called(NOTIFY_CONSUMER_IDS_CHANGED)).await;
+    b.join("b").await;
     let end = number(&b.ok(send("before", "")).await, "queueOffset") + 1;
     b.ok(commit(end)).await;
     assert!(a.locks("a").await);
@@ -58,13 +57,17 @@ async fn checks_and_replies_reach_a_producer_on_another_replica_before_its_first
     assert_eq!(bodies(&consumer.ok(pull("t", 0)).await), bodies(&check));
 
     // The broker tries only once to pass a reply on.
-    let stalls = Stalls::watch();
-    let replying =
-        consumer.begin(Frame { code: SEND_REPLY_MESSAGE_V2, ..send("reply", "REPLY_TO_CLIENT=asker") }).await;
-    let Some(reply) = stalls.unless_seen(producer.called(PUSH_REPLY_MESSAGE_TO_CLIENT)).await else { return };
-    assert_eq!(reply.body, "reply");
-    producer.stream.write_all(&Frame::new(SUCCESS).answering(&reply).encode()).await.unwrap();
-    assert!(consumer.response(replying).await.unwrap().code == SUCCESS || stalls.seen());
+    repeat_if_stalled("a reply is passed on and confirmed", async |pass, stalls| {
+        let body = format!("reply {pass}");
+        let request = Frame { code: SEND_REPLY_MESSAGE_V2, ..send(body.clone(), "REPLY_TO_CLIENT=asker") };
+        let replying = consumer.begin(request).await;
+        let is_reply =
+            |frame: &Frame| frame.code == PUSH_REPLY_MESSAGE_TO_CLIENT && frame.body == body.as_str();
+        let reply = stalls.unless_seen(producer.next(is_reply)).await?.unwrap();
+        producer.stream.write_all(&Frame::new(SUCCESS).answering(&reply).encode()).await.unwrap();
+        (consumer.response(replying).await.unwrap().code == SUCCESS).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use self::client::Classic;
-use crate::server::{self, Server, Stalls};
+use crate::server::{self, Server, repeat_if_stalled};
 use crate::support::{soon, until};
 
 /// A broker with the topic, and a client of it.
@@ -82,6 +82,10 @@ fn lock(code: i32, client: &str) -> Frame {
 
 fn heartbeat(client: &str) -> Frame {
     subscribe(client, "TAG", "*", 1)
+}
+
+fn unregister(client: &str) -> Frame {
+    on_queue(UNREGISTER_CLIENT, "t").with("clientID", client)
 }
 
 fn subscribe(client: &str, kind: &str, expression: &str, version: u64) -> Frame {

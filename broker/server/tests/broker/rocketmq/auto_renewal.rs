@@ -12,7 +12,7 @@ use tonic::transport::Endpoint;
 
 use crate::client::{Client, LONG, SHORT, code, handle, ids, message, polling, resource};
 use crate::server;
-use crate::server::{Server, Stalls};
+use crate::server::{Server, repeat_if_stalled};
 use crate::users::{
     NEW_SECRET, SECRET, admin, change_rights, change_secret, create, delete, rights, with_auth,
 };
@@ -150,15 +150,21 @@ async fn messages_of_a_broken_relayed_stream_are_redelivered_in_time() {
     let leaving = Client::over(endpoint.initial_stream_window_size(64 << 10).connect_lazy()).named("leaving");
     assert_eq!(code(&staying.route("t").await.status), Code::Ok);
     let expected = send_eight_messages(&staying, 300 << 10).await;
-    for mut request in [push_request("push", "t"), polling("simple", "t", LONG)] {
-        let broker = Broker { name: "pair-1".to_owned(), ..Broker::default() };
-        request.message_queue.as_mut().unwrap().broker = Some(broker);
-        let stream = begin_receive(&leaving, request.clone()).await;
+    for is_push in [true, false] {
         // The relaying broker asks the other one only once to release the messages.
-        let (stalls, redelivery) =
-            (Stalls::watch(), break_stream(stream, [&leaving, &staying], request, &expected));
-        let attempts = stalls.unless_seen(redelivery).await;
-        assert!(attempts.as_ref().is_none_or(|attempts| attempts.contains(&2)), "{attempts:?}");
+        let attempts = repeat_if_stalled("the messages are released", async |pass, stalls| {
+            let mut request = if is_push {
+                push_request(&format!("push-{pass}"), "t")
+            } else {
+                polling(&format!("simple-{pass}"), "t", LONG)
+            };
+            let broker = Broker { name: "pair-1".to_owned(), ..Broker::default() };
+            request.message_queue.as_mut().unwrap().broker = Some(broker);
+            let stream = begin_receive(&leaving, request.clone()).await;
+            stalls.unless_seen(break_stream(stream, [&leaving, &staying], request, &expected)).await
+        })
+        .await;
+        assert!(attempts.contains(&2), "{attempts:?}");
     }
     server::stop_pair([first, second]).await;
 }
@@ -294,6 +300,6 @@ async fn messages_of_a_push_consumer_are_redelivered_in_time_after_its_right_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_a_push_consumer_are_redelivered_after_its_secret_has_changed() {
+async fn messages_of_a_push_consumer_are_redelivered_in_time_after_its_secret_has_changed() {
     assert_redelivered_after(change_secret("ann"), NEW_SECRET).await;
 }

@@ -186,6 +186,10 @@ async fn delayed_messages_survive_a_new_leader_and_are_delivered_once_in_time_an
         recall_handle: sent.entries[9].recall_handle.clone(),
     };
     group.kill(leader);
+    let got = drain(&group, &survivor, 9).await;
+    let waiting =
+        async || group.handle(group.leader().await).query(|state| state.delayed_count()).await.unwrap();
+    assert_eq!(waiting().await, 1, "the new leader has the message that is not due");
     let answer = final_code(async || {
         let request = survivor.request(recalled.clone());
         let answer = survivor.grpc.clone().recall_message(request).await.unwrap().into_inner();
@@ -195,9 +199,8 @@ async fn delayed_messages_survive_a_new_leader_and_are_delivered_once_in_time_an
     .await;
     // A repeated recall finds the message gone.
     assert!(matches!(answer, Code::Ok | Code::PreconditionFailed), "{answer:?}");
-    let got = drain(&group, &survivor, 9).await;
-    let waiting = group.handle(group.leader().await).query(|state| state.delayed_count()).await.unwrap();
-    assert_eq!(waiting, 0, "the recalled message never comes");
+    assert_eq!(waiting().await, 0, "the recalled message never comes");
+    assert_eq!(queued(&group, "t").await, 9);
     for message in &got {
         let released = message.system_properties.as_ref().unwrap().store_timestamp.unwrap();
         let released = SystemTime::try_from(released).unwrap();

@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::support::{TIMEOUT, control, soon, until};
 
 pub(crate) use metrics::{polls_waiting, read_metric};
-pub(crate) use stalls::Stalls;
+pub(crate) use stalls::repeat_if_stalled;
 
 #[derive(Debug)]
 pub(crate) struct Server {
