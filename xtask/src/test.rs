@@ -61,10 +61,11 @@ pub(crate) enum Part {
 }
 
 /// The stages run in this order. The lanes of a stage run in parallel, and the parts of a lane in order. Lints and
-/// fuzz targets need a compiler, so they never run beside real brokers.
+/// fuzz targets need a compiler, so they never run beside real brokers. A third lane makes two CPUs slower: most
+/// clients send at a fixed rate for as long as their scenario lasts.
 const STAGES: [&[Lane]; 3] = [
     &[&[Part::Sources]],
-    &[&[Part::Kubernetes], &[Part::Clients, Part::Faults], &[Part::Crates, Part::Bugs]],
+    &[&[Part::Kubernetes, Part::Clients], &[Part::Faults, Part::Crates, Part::Bugs]],
     &[&[Part::Fuzzing]],
 ];
 

@@ -72,8 +72,9 @@ impl Broker {
     /// # Errors
     /// If it ends or does not listen in time. The error names the log file.
     pub(crate) async fn member(program: &Path, config: &Path, ports: Ports, log: &Path) -> Result<Self> {
-        let mut command = Command::new(program);
-        command.args(["run", "--config"]).arg(config);
+        // The clients have hundreds of threads, and would starve the broker. Without root, `nice` only warns.
+        let mut command = Command::new("nice");
+        command.args(["-n", "-10"]).arg(program).args(["run", "--config"]).arg(config);
         let output = OpenOptions::new()
             .create(true)
             .append(true)

@@ -79,7 +79,7 @@ pub(crate) fn record_scenario(language: &str, scenario: &str, seconds: f64, figu
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step {
     pub(crate) name: &'static str,
-    /// Upper bounds in seconds. Classic producers send half as fast, and with a low priority.
+    /// Upper bounds in seconds. Classic producers send half as fast.
     grpc: u64,
     classic: u64,
 }

@@ -1,7 +1,7 @@
 //! Full disks: new messages are refused with an error code of their own while everything else works. Once there is
 //! space again, the broker accepts messages without a restart.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use mainstay_broker::host::{ProposeError, Role};
 use mainstay_messaging::{
@@ -175,9 +175,9 @@ const BY_AGE: &str = "snapshot_every = \"1MiB\"\nretention = {time = \"5s\"}";
 
 /// Sends small messages until the disk is full. Returns their number.
 async fn fill_with_small(client: &Client) -> usize {
-    let (mut sent, deadline) = (0, soon());
+    let mut sent = 0;
     loop {
-        assert!(Instant::now() < deadline, "the disk does not fill up");
+        assert!(sent < 100_000, "the disk does not fill up");
         let batch =
             (sent..sent + 100).map(|number| message("t", &format!("s-{number}"), vec![7; 1000])).collect();
         let answer = client.send(batch).await;

@@ -77,9 +77,12 @@ final class AdminScenes {
 
     /** Returns when the group has received some messages and has committed their offsets. */
     private static Inbox consumed(Stage stage, Administrator admin) throws Exception {
-        var consumer = stage.connection.configure(new DefaultMQPushConsumer(stage.name));
         Inbox inbox = new Inbox(stage);
-        DirectLibrary.start(consumer, stage.subscription, inbox::add);
+        DefaultMQPushConsumer consumer = stage.call(() -> {
+            var started = stage.connection.configure(new DefaultMQPushConsumer(stage.name));
+            DirectLibrary.start(started, stage.subscription, inbox::add);
+            return started;
+        });
         Library.Sender sender = stage.sender();
         for (String body : Stage.numbered("m", MESSAGES)) {
             sender.send(stage.message(body));

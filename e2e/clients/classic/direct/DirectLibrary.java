@@ -83,7 +83,7 @@ final class DirectLibrary implements Library {
         }
         try {
             consumer.start();
-        } catch (MQClientException problem) {
+        } catch (MQClientException | IllegalStateException problem) {
             // It would stay a member of its group.
             consumer.shutdown();
             throw problem;

@@ -3,6 +3,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
@@ -41,7 +42,7 @@ final class SettingScenes {
         };
         DefaultMQProducer producer = new DefaultMQProducer(stage.name, hook);
         Inbox inbox = start(stage, producer,
-            new DefaultMQPushConsumer(stage.name, hook, new AllocateMessageQueueAveragely()));
+            () -> new DefaultMQPushConsumer(stage.name, hook, new AllocateMessageQueueAveragely()));
         exchange(stage, producer, inbox, "hello");
         Stage.same("the format of the answers", Set.of(SerializeType.ROCKETMQ), answers);
     }
@@ -49,7 +50,7 @@ final class SettingScenes {
     /** The library sends traces in the background, and drops them after a timeout. */
     private static void trace(Stage stage) throws Exception {
         DefaultMQProducer producer = new DefaultMQProducer(stage.name, true, null);
-        Inbox inbox = start(stage, producer, new DefaultMQPushConsumer(stage.name, true, null));
+        Inbox inbox = start(stage, producer, () -> new DefaultMQPushConsumer(stage.name, true, null));
         Inbox traces = stage.listen(Subscription.of("RMQ_SYS_TRACE_TOPIC", stage.name + "-reader"));
         List<String> ids = new ArrayList<>();
         stage.unconfirmed(() -> ids.add(exchange(stage, producer, inbox, "hello" + ids.size())),
@@ -62,11 +63,11 @@ final class SettingScenes {
             .allMatch(step -> traces.stream().anyMatch(trace -> trace.contains(step) && trace.contains(id)));
     }
 
-    private static Inbox start(Stage stage, DefaultMQProducer producer, DefaultMQPushConsumer consumer)
+    private static Inbox start(Stage stage, DefaultMQProducer producer, Supplier<DefaultMQPushConsumer> consumer)
         throws Exception {
         stage.connection.configure(producer).start();
         Inbox inbox = new Inbox(stage);
-        DirectLibrary.start(stage.connection.configure(consumer), stage.subscription, inbox::add);
+        stage.run(() -> DirectLibrary.start(stage.connection.configure(consumer.get()), stage.subscription, inbox::add));
         return inbox;
     }
 

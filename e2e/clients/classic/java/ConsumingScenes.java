@@ -38,7 +38,7 @@ final class ConsumingScenes {
         Inbox both = new Inbox(stage);
         Inbox first = stage.listen(stage.subscription, both::add);
         first.expectAll(round(stage, sender, "alone"));
-        Closeable second = stage.library.listen(stage.connection, stage.subscription, both::add);
+        Closeable second = stage.consumer(stage.connection, stage.subscription, both::add);
         // While queues change hands, a message may come twice.
         AtomicInteger rounds = new AtomicInteger();
         AtomicInteger sharedInARow = new AtomicInteger();

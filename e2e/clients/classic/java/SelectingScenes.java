@@ -56,7 +56,7 @@ final class SelectingScenes {
         sender.send(stage.message("right"));
         // The first attempt fails, because the right to the group must cover its retry topic.
         Inbox inbox = new Inbox(stage);
-        stage.library.listen(right, stage.subscription,
+        stage.consumer(right, stage.subscription,
             message -> inbox.add(message) && message.getReconsumeTimes() > 0);
         inbox.expectInOrder("right", "right");
         Stage.same("the first topic of the retry", stage.name,

@@ -119,7 +119,7 @@ final class SendingScenes {
     }
 
     private static void requestReply(Stage stage) throws Exception {
-        stage.library.reply(stage.connection, stage.subscription, question -> "answer to " + question);
+        stage.run(() -> stage.library.reply(stage.connection, stage.subscription, question -> "answer to " + question));
         Library.Sender sender = stage.sender();
         for (String question : Stage.numbered("question", 3)) {
             String answer = sender.request(stage.message(question), Stage.LONG_TIMEOUT);
@@ -131,7 +131,7 @@ final class SendingScenes {
         Connection secure = stage.connection.withTls();
         stage.sender(secure, stage.name, null).send(stage.message("secret"));
         Inbox inbox = new Inbox(stage);
-        stage.library.listen(secure, stage.subscription, inbox::add);
+        stage.consumer(secure, stage.subscription, inbox::add);
         inbox.expectInOrder("secret");
     }
 }

@@ -1,3 +1,4 @@
+import java.io.Closeable;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
@@ -13,6 +14,7 @@ import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.remoting.exception.RemotingSendRequestException;
 
 /** What one scenario works with: its topic and group, its clients, its time limit and its assertions. */
 final class Stage {
@@ -73,8 +75,13 @@ final class Stage {
 
     Inbox listen(Subscription wanted, Predicate<MessageExt> work) throws Exception {
         Inbox inbox = new Inbox(this);
-        library.listen(connection, wanted, message -> inbox.add(message) && work.test(message));
+        consumer(connection, wanted, message -> inbox.add(message) && work.test(message));
         return inbox;
+    }
+
+    /** Starts a consumer. The library's start fails if its route lookup does. */
+    Closeable consumer(Connection through, Subscription wanted, Predicate<MessageExt> listener) throws Exception {
+        return call(() -> library.listen(through, wanted, listener));
     }
 
     Message message(String body) {
@@ -109,11 +116,17 @@ final class Stage {
                 }
                 return answer;
             } catch (Exception error) {
-                if (System.nanoTime() - began < Freezes.SHORTEST_TIMEOUT || System.nanoTime() > deadline) {
+                boolean isLate = System.nanoTime() - began >= Freezes.SHORTEST_TIMEOUT;
+                if (!(isLate || Freezes.count() > 0 && isClosed(error)) || System.nanoTime() > deadline) {
                     throw error;
                 }
             }
         }
+    }
+
+    /** When one request times out, the library closes the connection under the others. */
+    private static boolean isClosed(Throwable error) {
+        return error != null && (error instanceof RemotingSendRequestException || isClosed(error.getCause()));
     }
 
     /** As {@link #call}. */

@@ -74,8 +74,6 @@ impl Client {
             }
         }
         let (mut command, endpoint) = launcher(deployment, options, endpoint, node, &name)?;
-        // A client with a lower priority would report its own wait for a processor as a pause.
-        command.env("MAINSTAY_CLIENT_NICE", "0");
         command.arg(options.language);
         if let Some(user) = &options.user {
             command.args(user.options()?);
