@@ -10,6 +10,7 @@ RUN target="$(uname -m)-unknown-linux-gnu" \
     && RUSTFLAGS="-C target-feature=+crt-static" \
         cargo build --locked --release --target "$target" --package mainstay-broker --bin mainstay-broker \
     && install -d -m 1777 /image/tmp \
+    && install -m 644 LICENSE NOTICE /image/ \
     && install "target/$target/release/mainstay-broker" /image/
 
 FROM scratch

@@ -231,6 +231,8 @@ fn write_image(binary: &Binary, tag: &str, folder: &Path) -> Result<PathBuf> {
         .label("org.opencontainers.image.version", env!("CARGO_PKG_VERSION"))
         .label("org.opencontainers.image.licenses", env!("CARGO_PKG_LICENSE"))
         .program(&binary.path, &path)?
+        .text(include_str!("../../LICENSE"), "/LICENSE")?
+        .text(include_str!("../../NOTICE"), "/NOTICE")?
         .write(&archive)?;
     Ok(archive)
 }

@@ -1,4 +1,4 @@
-// What a scenario does about timeouts. No setting hides a frozen machine from it: the library's timeouts of 3 s are
+// Scenarios must survive timeouts, because no setting hides a frozen machine: the library's timeouts of 3 s are
 // fixed, and the broker gives up on a classic request after 2.6 s. Such a request may or may not have had its effect.
 
 package main
