@@ -46,6 +46,7 @@ struct Trial {
 
 #[derive(Debug)]
 struct Caught {
+    /// For a simulation, with only the seed that failed.
     suite: Suite,
     test: String,
     why: String,
@@ -128,6 +129,7 @@ fn try_fault(fault: Fault, seed: Option<u64>, binaries: &Binaries) -> Trial {
         match run::run(&suite, binaries, Some(fault)) {
             Outcome::Passed => {}
             Outcome::Failed { test, why } => {
+                let suite = suite.narrowed_to(seeds::seed_in(&why));
                 trial.caught = Some(Caught { suite, test, why });
                 break;
             }

@@ -46,7 +46,8 @@ fn path() -> Result<PathBuf> {
     Ok(folder.join("planted-bugs.json"))
 }
 
-fn seed_in(message: &str) -> Option<u64> {
+/// The seed that the message of a failed simulation names.
+pub(super) fn seed_in(message: &str) -> Option<u64> {
     let (_, after) = message.split_once("MAINSTAY_SEED=")?;
     after.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }

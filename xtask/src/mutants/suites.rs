@@ -131,8 +131,8 @@ pub(super) fn suites_for(fault: Fault, seed: Option<u64>) -> impl Iterator<Item 
     let packages = packages_for(fault);
     let others = ALL.iter().filter(move |suite| packages.contains(&suite.package)).cloned();
     let known = known_detector(fault);
-    let with_seed = known.clone().filter(|suite| seed.is_some_and(|seed| suite.runs_seed(seed)));
-    with_seed.map(|suite| Suite { only_seed: seed, ..suite }).into_iter().chain(known).chain(others)
+    let with_seed = known.clone().map(|suite| suite.narrowed_to(seed));
+    with_seed.filter(|suite| suite.only_seed.is_some()).into_iter().chain(known).chain(others)
 }
 
 /// A suite with only the test that is known to notice the fault.
@@ -240,6 +240,11 @@ impl Suite {
             _ if self.env.is_empty() => None,
             _ => Some(format!("{self}:{}", env.collect::<String>())),
         }
+    }
+
+    /// The suite with only this seed, if it is one of its usual seeds.
+    pub(super) fn narrowed_to(self, seed: Option<u64>) -> Self {
+        Self { only_seed: seed.filter(|seed| self.runs_seed(*seed)), ..self }
     }
 
     /// Whether the suite is a simulation, and `seed` is one of its usual seeds.
