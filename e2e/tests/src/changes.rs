@@ -59,7 +59,8 @@ impl<'w> Changes<'w> {
         languages: &[&'static str],
     ) -> Result<Self> {
         let deployment = Deployment::start(world, scenario, spec)?;
-        let main = if timing::is_measured() { TrafficOptions::default() } else { TrafficOptions::light() };
+        // A measurement adds seven producers. With more messages, the clients alone would keep two CPUs busy.
+        let main = TrafficOptions::light();
         deployment.create_topic(&main.topic, 4)?;
         let mut traffic = Traffic::start(&deployment, &main)?;
         traffic.add_measured_producers(&deployment, languages)?;

@@ -46,6 +46,8 @@ impl Daemon {
             .env("DAEMON_PID", &self.pid_file)
             .env(RUN_DIR_VARIABLE, &layout.run_dir)
             .env("PATH", command::search_path())
+            // The programs are written in Go. Collecting garbage less often costs some memory and saves CPU.
+            .env("GOGC", "300")
             // The current folder may be deleted while the cluster runs.
             .current_dir("/");
         if let Some(network) = network {

@@ -94,7 +94,11 @@ impl<'w> Deployment<'w> {
     /// Waits until the condition `Ready` is true for the current generation of the object.
     pub fn wait_ready(&self, deadline: Duration) -> Result<Duration> {
         wait_until(&format!("BrokerCluster {} to be ready", self.name), deadline, || {
-            let object = self.get(&format!("brokercluster/{}", self.name))?;
+            let name = format!("brokercluster/{}", self.name);
+            // One watch costs less CPU than a call every second. If it times out, the object has the reason.
+            let watch = ["wait", "--for=condition=Ready", "--timeout=10s", "--output=json", &name];
+            let object =
+                self.kubectl(&watch).and_then(|json| Ok(json.parse()?)).or_else(|_| self.get(&name))?;
             let observed = object["status"]["observedGeneration"].as_u64();
             if observed != object["metadata"]["generation"].as_u64() {
                 return Ok(Some("the operator has not observed the last change yet".into()));

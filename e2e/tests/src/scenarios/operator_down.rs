@@ -29,14 +29,14 @@ const AUTH_TOPIC: &str = "guarded";
 fn run(world: &World) -> Result<()> {
     let deployment = Deployment::start(world, SCENARIO.name, SPEC)?;
     let administrator = deployment.administrator()?;
-    let options = TrafficOptions { user: Some(administrator.clone()), ..TrafficOptions::default() };
+    let options = TrafficOptions { user: Some(administrator.clone()), ..TrafficOptions::moderate() };
     deployment.create_topic(&options.topic, 8)?;
     deployment.create_topic(AUTH_TOPIC, 1)?;
     check_authentication(&deployment, &administrator)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(200, LIMIT)?;
+    traffic.wait_acknowledged(40, LIMIT)?;
     world.scale_operator(0)?;
-    traffic.wait_more(300)?;
+    traffic.wait_more(60)?;
 
     let old = deployment.leader(0)?;
     let killed = deployment.kill(&old.pod)?;
@@ -48,11 +48,11 @@ fn run(world: &World) -> Result<()> {
         old.pod, new.pod, new.epoch
     ));
     check_authentication(&deployment, &administrator)?;
-    traffic.wait_more(300)?;
+    traffic.wait_more(60)?;
 
     world.scale_operator(2)?;
     deployment.wait_ready(LIMIT)?;
-    traffic.finish_clean(800, &[killed])?;
+    traffic.finish_clean(160, &[killed])?;
     deployment.remove()
 }
 

@@ -26,10 +26,10 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 fn run(world: &World) -> Result<()> {
     let mut deployment = Deployment::start(world, SCENARIO.name, ONE_REPLICA)?;
-    let options = TrafficOptions::default();
+    let options = TrafficOptions::moderate();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(200, LIMIT)?;
+    traffic.wait_acknowledged(40, LIMIT)?;
     let leader = deployment.leader(0)?;
     let first = deployment.uid(FIRST)?;
 
@@ -50,7 +50,7 @@ fn run(world: &World) -> Result<()> {
     );
     ensure!(deployment.uid(FIRST)? == staying, "the last broker was restarted");
 
-    pauses::record_run("kubectl scale", &traffic.finish_clean(1000, &[])?, LONGEST_PAUSE);
+    pauses::record_run("kubectl scale", &traffic.finish_clean(200, &[])?, LONGEST_PAUSE);
     deployment.remove()
 }
 
@@ -58,7 +58,7 @@ fn scale(deployment: &mut Deployment<'_>, traffic: &mut Traffic, replicas: u32) 
     let took = deployment.scale(replicas)?;
     log(format_args!("scaled to {replicas} replicas in {:.1} s", took.as_secs_f64()));
     deployment.wait_healthy(LIMIT)?;
-    traffic.wait_more(200)
+    traffic.wait_more(40)
 }
 
 /// Deletes the pod of the first broker, which leads. Its successor has to leave when one replica remains, if not

@@ -22,16 +22,16 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn run(world: &World) -> Result<()> {
     let manifest = std::fs::read_to_string(world.repository().join("examples/single.yaml"))?;
     let (mut deployment, _) = Deployment::apply(world, &namespace(SCENARIO.name), &manifest, LIMIT)?;
-    let options = TrafficOptions::default();
+    let options = TrafficOptions::moderate();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(500, LIMIT)?;
+    traffic.wait_acknowledged(100, LIMIT)?;
     let old = deployment.leader(1)?;
     let killed = deployment.kill(&old.pod)?;
-    traffic.wait_more(500)?;
+    traffic.wait_more(100)?;
     deployment.wait_healthy(LIMIT)?;
     wait_both_groups_in_use(&deployment, &options.topic, 8)?;
-    traffic.finish_clean(1000, &[killed])?;
+    traffic.finish_clean(200, &[killed])?;
     recreate(&mut deployment, &manifest)?;
     wait_both_groups_in_use(&deployment, &options.topic, 8).context("the new cluster lacks messages")?;
     deployment.remove()

@@ -30,10 +30,10 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 fn run(world: &World) -> Result<()> {
     let deployment = Deployment::start(world, SCENARIO.name, &steady_leader(SPEC))?;
-    let options = TrafficOptions::default();
+    let options = TrafficOptions::moderate();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(200, LIMIT)?;
+    traffic.wait_acknowledged(40, LIMIT)?;
     let leadership = deployment.leadership()?;
 
     let token = || deployment.secret_entry("orders-internal", "token");
@@ -46,8 +46,8 @@ fn run(world: &World) -> Result<()> {
     let change = r#"{"stringData": {"token": "changed-by-hand"}}"#;
     deployment.kubectl(&["patch", "secret", "orders-internal", "--patch", change])?;
     deployment.restart_follower()?;
-    traffic.wait_more(200)?;
+    traffic.wait_more(40)?;
     deployment.ensure_not_deposed(EVENT, &leadership)?;
-    pauses::record_run(EVENT, &traffic.finish_clean(400, &[])?, LONGEST_PAUSE);
+    pauses::record_run(EVENT, &traffic.finish_clean(80, &[])?, LONGEST_PAUSE);
     deployment.remove()
 }

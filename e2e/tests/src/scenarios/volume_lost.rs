@@ -44,10 +44,10 @@ enum Replacement {
 
 fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Result<()> {
     let deployment = Deployment::start(world, name, spec)?;
-    let options = TrafficOptions::default();
+    let options = TrafficOptions::moderate();
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
-    traffic.wait_acknowledged(500, LIMIT)?;
+    traffic.wait_acknowledged(100, LIMIT)?;
 
     let leader = deployment.leader(0)?;
     let (pod, old) = first_answer("a follower", || {
@@ -61,7 +61,7 @@ fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Resul
     deployment.lose_volume(&pod)?;
     let took = deployment.wait_replaced(&pod, &old)?;
     log(format_args!("{pod} was replaced by a new node after {:.1} s", took.as_secs_f64()));
-    traffic.wait_more(500)?;
+    traffic.wait_more(100)?;
     check_reported(&deployment, replacement, lost)?;
 
     // After a freeze, the new node may have won an election, and its death would prove nothing.
@@ -70,9 +70,9 @@ fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Resul
     traffic.wait_acknowledged_after(killed, LIMIT)?;
     let new = deployment.wait_new_leader(0, &before, LIMIT)?;
     log(format_args!("{} was killed, the new leader is {} in epoch {}", before.pod, new.pod, new.epoch));
-    traffic.wait_more(500)?;
+    traffic.wait_more(100)?;
     deployment.wait_healthy(LIMIT)?;
-    traffic.finish_clean(1500, &[killed])?;
+    traffic.finish_clean(300, &[killed])?;
     deployment.remove()
 }
 

@@ -72,6 +72,12 @@ impl Default for TrafficOptions {
 }
 
 impl TrafficOptions {
+    /// For clients that run through a long scenario. The default takes a third of two CPUs, which only a measurement
+    /// can spare.
+    pub(crate) fn moderate() -> Self {
+        if timing::is_measured() { Self::default() } else { Self { rate: Some(40), ..Self::default() } }
+    }
+
     /// Few messages, one at a time.
     pub(crate) fn light() -> Self {
         Self { rate: Some(20), in_flight: 1, ..Self::default() }
