@@ -121,11 +121,25 @@ def run(arguments, stop):
     return True
 
 
+def stop_signal():
+    """An event that SIGTERM and SIGINT set. It must be created before any other thread starts.
+
+    A signal handler could interrupt the main thread while that holds the lock of the event, and would wait for ever.
+    """
+    stop, numbers = threading.Event(), {signal.SIGTERM, signal.SIGINT}
+    signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+
+    def wait():
+        signal.sigwait(numbers)
+        stop.set()
+
+    threading.Thread(target=wait, daemon=True).start()
+    return stop
+
+
 def main():
     lines = parts(sys.argv[1:])
-    stop = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stop.set())
+    stop = stop_signal()
     if len(lines) == 1:
         leave(0 if run(lines[0], stop) else 1)
     passed = [False] * len(lines)
@@ -137,9 +151,7 @@ def main():
     for thread in threads:
         thread.start()
     for thread in threads:
-        # Python handles signals only between waits of the main thread, so each wait is short.
-        while thread.is_alive():
-            thread.join(0.2)
+        thread.join()
     leave(0 if all(passed) else 1)
 
 
