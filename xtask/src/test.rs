@@ -65,7 +65,7 @@ pub(crate) enum Part {
 /// clients send at a fixed rate for as long as their scenario lasts.
 const STAGES: [&[Lane]; 3] = [
     &[&[Part::Sources]],
-    &[&[Part::Kubernetes, Part::Clients], &[Part::Faults, Part::Crates, Part::Bugs]],
+    &[&[Part::Kubernetes, Part::Clients, Part::Bugs], &[Part::Faults, Part::Crates]],
     &[&[Part::Fuzzing]],
 ];
 

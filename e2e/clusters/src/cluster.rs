@@ -152,8 +152,6 @@ pub trait Cluster: fmt::Debug + Send + Sync {
     fn kubectl_command(&self) -> Command {
         let mut kubectl = Command::new(self.kubectl_program());
         kubectl.env("KUBECONFIG", self.kubeconfig()).env("PATH", command::search_path());
-        // Most calls end before their garbage matters, and collecting it is a fifth of their CPU time.
-        kubectl.env("GOGC", "1000");
         kubectl
     }
 

@@ -7,6 +7,7 @@
 //! No scenario fails because the machine is slow or freezes. Bounds on time go to [`mainstay_checker::timing`]. While it
 //! measures, scenarios run one at a time, with clients of all languages.
 
+mod api;
 mod changes;
 mod deployment;
 mod log;

@@ -9,6 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use mainstay_clusters::{Cluster, Step};
 
+use crate::api::Api;
 use crate::wait::{first_answer, timeout_option, wait_for};
 
 /// The namespace of the operator.
@@ -28,6 +29,7 @@ pub struct Registry {
 #[derive(Debug)]
 pub struct World {
     cluster: Box<dyn Cluster>,
+    api: Api,
     repository: PathBuf,
     cli: PathBuf,
     clients: PathBuf,
@@ -51,6 +53,7 @@ impl World {
         fs::set_permissions(results, fs::Permissions::from_mode(0o777))?;
         let results = results.canonicalize()?;
         let world = Self {
+            api: Api::start(&*cluster, results.join("api.sock"))?,
             cluster,
             repository: repository.to_owned(),
             cli: staged(cli, &results)?,
@@ -85,6 +88,10 @@ impl World {
 
     pub fn cluster(&self) -> &dyn Cluster {
         &*self.cluster
+    }
+
+    pub(crate) fn api(&self) -> &Api {
+        &self.api
     }
 
     /// The root folder of the repository.

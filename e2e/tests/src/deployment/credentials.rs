@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::{Deployment, text};
 
@@ -66,10 +67,9 @@ impl Deployment<'_> {
     }
 
     pub(crate) fn secret_entry(&self, secret: &str, key: &str) -> Result<String> {
-        let template = format!("go-template={{{{index .data \"{key}\" | base64decode}}}}");
-        let printed = self.kubectl(&["get", "secret", secret, "--output", &template])?;
-        ensure!(!printed.is_empty(), "the secret {secret} has no {key}");
-        Ok(printed)
+        let encoded = text(&self.get(&format!("secret/{secret}"))?["data"][key]);
+        ensure!(!encoded.is_empty(), "the secret {secret} has no {key}");
+        Ok(String::from_utf8(BASE64_STANDARD.decode(encoded)?)?)
     }
 }
 

@@ -94,11 +94,7 @@ impl<'w> Deployment<'w> {
     /// Waits until the condition `Ready` is true for the current generation of the object.
     pub fn wait_ready(&self, deadline: Duration) -> Result<Duration> {
         wait_until(&format!("BrokerCluster {} to be ready", self.name), deadline, || {
-            let name = format!("brokercluster/{}", self.name);
-            // One watch costs less CPU than a call every second. If it times out, the object has the reason.
-            let watch = ["wait", "--for=condition=Ready", "--timeout=10s", "--output=json", &name];
-            let object =
-                self.kubectl(&watch).and_then(|json| Ok(json.parse()?)).or_else(|_| self.get(&name))?;
+            let object = self.get(&format!("brokercluster/{}", self.name))?;
             let observed = object["status"]["observedGeneration"].as_u64();
             if observed != object["metadata"]["generation"].as_u64() {
                 return Ok(Some("the operator has not observed the last change yet".into()));
@@ -167,7 +163,7 @@ impl<'w> Deployment<'w> {
 
     /// Empty if the object does not exist.
     pub(crate) fn uid(&self, object: &str) -> Result<String> {
-        self.kubectl(&["get", object, "--ignore-not-found", "--output=jsonpath={.metadata.uid}"])
+        Ok(text(&self.find(object)?.unwrap_or_default()["metadata"]["uid"]))
     }
 
     fn wait_other_uid(&self, object: &str, before: &str) -> Result<()> {
@@ -264,8 +260,12 @@ impl<'w> Deployment<'w> {
 
     /// An object or a list of objects as JSON.
     pub(crate) fn get(&self, what: &str) -> Result<Value> {
-        let printed = self.kubectl(&["get", what, "--output", "json"])?;
-        serde_json::from_str(&printed).with_context(|| format!("parse `kubectl get {what}`"))
+        self.find(what)?.with_context(|| format!("{what} does not exist in {}", self.namespace))
+    }
+
+    /// The same, or `None` if it does not exist.
+    pub(crate) fn find(&self, what: &str) -> Result<Option<Value>> {
+        self.world.api().get(&self.namespace, what)
     }
 
     /// Deletes the namespace, but does not wait, because that takes half a minute. [`World::wait_removed`] waits.

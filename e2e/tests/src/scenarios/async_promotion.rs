@@ -50,8 +50,8 @@ fn pod_deleted(world: &World) -> Result<()> {
     let new = deployment.wait_new_leader(0, &old, LIMIT)?;
     log(format_args!("{} was deleted, {} was promoted in epoch {}", old.pod, new.pod, new.epoch));
     traffic.wait_all_acknowledged_after(Moment::now())?;
-    traffic.wait_more(500)?;
-    let histories = traffic.finish_clean(1000, &[])?;
+    traffic.wait_more(250)?;
+    let histories = traffic.finish_clean(500, &[])?;
     pauses::record_failover("async leader deleted", &histories, &undisturbed, deleted, None);
     deployment.remove()
 }

@@ -47,9 +47,9 @@ fn run(world: &World, name: &str, example: &str, bound: Duration) -> Result<()> 
     log(format_args!("the leader was {}, now it is {} in epoch {}", old.pod, new.pod, new.epoch));
     ensure!(new.epoch > old.epoch, "the epoch did not increase: {}, then {}", old.epoch, new.epoch);
 
-    traffic.wait_more(500)?;
+    traffic.wait_more(250)?;
     deployment.wait_healthy(LIMIT)?;
-    let histories = traffic.finish_clean(1000, &[killed])?;
+    let histories = traffic.finish_clean(500, &[killed])?;
     pauses::record_failover(&name.replace('_', " "), &histories, &undisturbed, killed, Some(bound));
     deployment.remove()
 }

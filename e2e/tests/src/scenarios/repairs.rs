@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use mainstay_checker::timing;
+use serde_json::Value;
 
 use super::{Scenario, Scope, THREE_REPLICAS, manifest};
 use crate::changes::{Changes, Restarts};
@@ -46,10 +47,10 @@ fn run(world: &World) -> Result<()> {
             "service/orders-peers",
             r#"--patch={"spec": {"publishNotReadyAddresses": false}}"#,
         ])?;
-        wait_field(deployment, "service/orders-peers", "spec.publishNotReadyAddresses", "true")
+        wait_field(deployment, "service/orders-peers", "/spec/publishNotReadyAddresses", true)
     })?;
     changes.make("StatefulSet changed", Restarts::None, |deployment| {
-        let (set, field) = ("statefulset/orders-0", "spec.persistentVolumeClaimRetentionPolicy.whenScaled");
+        let (set, field) = ("statefulset/orders-0", "/spec/persistentVolumeClaimRetentionPolicy/whenScaled");
         let patch = r#"--patch={"spec": {"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}}"#;
         deployment.kubectl(&["patch", set, patch])?;
         wait_field(deployment, set, field, "Retain")
@@ -58,7 +59,7 @@ fn run(world: &World) -> Result<()> {
         deployment.delete(&["brokercluster/orders", "--cascade=orphan"])?;
         let metadata = format!("metadata: {{namespace: {}, ", deployment.namespace());
         world.cluster().apply(&manifest(THREE_REPLICAS).replace("metadata: {", &metadata))?;
-        wait_field(deployment, "statefulset/orders-0", "metadata.ownerReferences[0].name", "orders")
+        wait_field(deployment, "statefulset/orders-0", "/metadata/ownerReferences/0/name", "orders")
     })?;
     changes.make("bad image taken back", Restarts::Some, |deployment| {
         deployment.patch_spec(r#"{"image": "mainstay-broker:missing", "imagePullPolicy": "Never"}"#)?;
@@ -108,16 +109,14 @@ fn delete_owners(deployment: &Deployment<'_>) -> Result<()> {
     })
 }
 
-fn wait_field(deployment: &Deployment<'_>, object: &str, field: &str, value: &str) -> Result<()> {
+/// `field` is a JSON pointer.
+fn wait_field(deployment: &Deployment<'_>, object: &str, field: &str, value: impl Into<Value>) -> Result<()> {
+    let value = value.into();
     repaired(|| {
         wait_for(&format!("{field} of {object} to be {value}"), || {
-            let found = deployment.kubectl(&[
-                "get",
-                object,
-                "--ignore-not-found",
-                &format!("--output=jsonpath={{.{field}}}"),
-            ])?;
-            Ok((found != value).then(|| format!("it is '{found}'")))
+            let found = deployment.find(object)?.unwrap_or_default();
+            let found = found.pointer(field).unwrap_or(&Value::Null);
+            Ok((*found != value).then(|| format!("it is {found}")))
         })
     })
 }

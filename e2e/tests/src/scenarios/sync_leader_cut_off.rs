@@ -55,7 +55,7 @@ fn run(world: &World) -> Result<()> {
     traffic.wait_acknowledged_after(isolated, LIMIT)?;
     let new = deployment.wait_new_leader(0, &old, LIMIT)?;
     log(format_args!("the leader was {}, now it is {} in epoch {}", old.pod, new.pod, new.epoch));
-    traffic.wait_more(500)?;
+    traffic.wait_more(250)?;
 
     let acknowledged = traffic.acknowledged_locally()?;
     let wrong: Vec<_> = acknowledged.iter().filter(|send| send.call.invoked > isolated).collect();
@@ -72,7 +72,7 @@ fn run(world: &World) -> Result<()> {
     traffic.wait_all_acknowledged_after(isolated)?;
     world.cluster().wait_for_node(&old.node, true, LIMIT)?;
     deployment.wait_healthy(LIMIT)?;
-    let histories = traffic.finish_clean(1000, &[connected, isolated])?;
+    let histories = traffic.finish_clean(500, &[connected, isolated])?;
     // The last history is that of the producer on the isolated node.
     pauses::record_failover(EVENT, &histories[..histories.len() - 1], &undisturbed, isolated, Some(FAILOVER));
     deployment.remove()

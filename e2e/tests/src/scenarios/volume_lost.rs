@@ -78,8 +78,8 @@ fn run(world: &World, name: &str, spec: &str, replacement: Replacement) -> Resul
 
 /// Checks the event about the replacement. A forced membership must also be in the status of the broker group.
 fn check_reported(deployment: &Deployment<'_>, replacement: Replacement, since: Instant) -> Result<()> {
-    let group = deployment.get("brokergroups")?;
-    let forced = &group["items"][0]["status"]["membership"];
+    let group = deployment.get("brokergroup/orders-0")?;
+    let forced = &group["status"]["membership"];
     let expected = match replacement {
         Replacement::ThroughLog => "ReplacingMember",
         Replacement::Forced => "MembershipNamed",

@@ -61,7 +61,8 @@ impl Default for TrafficOptions {
             topic: "orders".into(),
             group: "billing".into(),
             count: 0,
-            rate: Some(200),
+            // At 200 a second, two Python clients and three brokers take a third of two CPUs.
+            rate: Some(if timing::is_measured() { 200 } else { 100 }),
             in_flight: 16,
             order: Order::Concurrent,
             language: "python",
@@ -72,8 +73,7 @@ impl Default for TrafficOptions {
 }
 
 impl TrafficOptions {
-    /// For clients that run through a long scenario. The default takes a third of two CPUs, which only a measurement
-    /// can spare.
+    /// For clients that run through a long scenario. Only a measurement has the CPUs for more.
     pub(crate) fn moderate() -> Self {
         if timing::is_measured() { Self::default() } else { Self { rate: Some(40), ..Self::default() } }
     }
