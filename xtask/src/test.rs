@@ -72,7 +72,7 @@ const STAGES: [&[Lane]; 3] = [
 /// Time for each fuzz target.
 const FUZZING_SECONDS: u32 = 120;
 /// How many tests of a crate run at the same time. Many of them wait for leases and elections.
-const TEST_THREADS: &str = "--test-threads=4";
+const TEST_THREADS: &str = "--test-threads=6";
 /// The variable with the first seed of simulations and fault scenarios.
 const FIRST_SEED: &str = "MAINSTAY_BASE";
 /// Amounts that are larger with `--all`: seeds of the simulations, seconds of each model check.

@@ -15,8 +15,10 @@ use crate::world::{MAX_RECOVERY, PRODUCER, World};
 const TOPIC: &str = "later";
 const DELAY: Duration = Duration::from_secs(2);
 const HOUR: i64 = 3600;
+/// Sends per second. The dynamically linked broker is not optimised, so each message takes much CPU time.
+const RATE: u32 = 40;
 /// After this many sends, all messages that were waiting when the clock was set are due.
-const SENDS_PER_CLOCK: usize = 250;
+const SENDS_PER_CLOCK: usize = 100;
 /// The benchmark's bound for how late messages are without a failover.
 const MAX_LATENESS: Duration = Duration::from_millis(250);
 
@@ -24,7 +26,7 @@ pub(super) async fn set(world: &mut World<'_>) -> Result<()> {
     let setup = Setup { clocks: true, ..Setup::from((Mode::Raft, Flush::Sync)) };
     let mut group = world.group(setup, Disks::Real).await?;
     group.control.create_topic(TOPIC, TopicType::Delay).await?;
-    let load = Load { topic: TOPIC.to_owned(), rate: 100, kind: Kind::Delay(DELAY), ..Load::default() };
+    let load = Load { topic: TOPIC.to_owned(), rate: RATE, kind: Kind::Delay(DELAY), ..Load::default() };
     let traffic = world.traffic(&group, &load).await?;
     for hours in [1, -1] {
         let leader = group.wait_leader().await?;
