@@ -5,20 +5,23 @@
 //! the uid of the pod.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use mainstay_checker::Moment;
+use nix::sys::signal::{self, Signal};
+use nix::unistd::Pid;
 
-/// Kills all processes with the name `program` in the pod with this uid. Returns the time just before.
+/// Kills all processes with the name `program` in the pod with this uid. Returns the time just after, so
+/// that they cannot have acknowledged a send that began later.
 ///
 /// # Errors
 /// If there is no such process.
 pub(crate) fn kill(uid: &str, program: &str) -> Result<Moment> {
-    let pids = processes(uid, program)?;
-    let before = Moment::now();
-    mainstay_clusters::output(Command::new("kill").arg("-KILL").args(pids))?;
-    Ok(before)
+    for pid in processes(uid, program)? {
+        signal::kill(Pid::from_raw(pid.parse()?), Signal::SIGKILL)
+            .with_context(|| format!("kill process {pid}"))?;
+    }
+    Ok(Moment::now())
 }
 
 /// The ids of the processes with the name `program` in the pod with this uid. There is at least one.
