@@ -89,7 +89,10 @@ pub(crate) struct Summary {
 /// With the first violations, or with the event that is missing.
 pub(crate) fn check(workload: &Workload, files: &Files, timeline: &Timeline, enough: u64) -> Result<Summary> {
     let killed_at = timeline.killed_at;
-    let histories = files.read()?;
+    let mut histories = files.read()?;
+    if let (Some(_), Some(revoked)) = (&files.revoked_producer, histories.last_mut()) {
+        doubt_repeated_sends(revoked, killed_at);
+    }
     if let Some(second_member) = &files.second_member {
         for member in [&histories[1], &History::read(second_member)?] {
             let worked = member.deliveries.iter().any(|delivery| delivery.at > killed_at);
@@ -170,6 +173,18 @@ fn check_evidence(
         }
     }
     Ok(text)
+}
+
+/// A client reports only the rejection of its last attempt. Until all brokers knew of the revocation, an earlier attempt
+/// may have been stored and timed out.
+fn doubt_repeated_sends(history: &mut History, revoked_at: Moment) {
+    for send in
+        history.sends.iter_mut().filter(|send| send.call.invoked < revoked_at && send.tries != Some(1))
+    {
+        if let Outcome::Failed(error) = &send.outcome {
+            send.outcome = Outcome::Unknown(error.clone());
+        }
+    }
 }
 
 /// Checks that no send was acknowledged after the right was revoked. The history checker checks that no such message
