@@ -15,6 +15,7 @@ mod registry;
 mod tally;
 mod test;
 mod test_programs;
+mod workers;
 
 use std::process::ExitCode;
 

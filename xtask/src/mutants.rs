@@ -10,13 +10,13 @@ mod seeds;
 mod suites;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use mainstay_planted::Fault;
 
+use crate::workers;
 use build::Binaries;
 use run::Outcome;
 use seeds::Seeds;
@@ -75,7 +75,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let binaries = Binaries::build(&suites)?;
     println!("built in {:.0} s", started.elapsed().as_secs_f64());
     let mut noticed = Seeds::load();
-    let trials = each(&faults, |fault| {
+    let trials = workers::map(WORKERS, &faults, |fault| {
         let trial = try_fault(*fault, noticed.of(*fault), &binaries);
         println!("{}", line(&trial));
         trial
@@ -111,7 +111,7 @@ fn check_without_fault(trials: &[Trial], binaries: &Binaries) -> Result<()> {
     let suites: BTreeMap<String, &Suite> =
         caught.map(|caught| (format!("{:?}", caught.suite), &caught.suite)).collect();
     let suites: Vec<&Suite> = suites.into_values().collect();
-    let failures = each(&suites, |&suite| match run::run(suite, binaries, None) {
+    let failures = workers::map(WORKERS, &suites, |&suite| match run::run(suite, binaries, None) {
         Outcome::Passed => None,
         Outcome::Failed { test, why } => Some(format!("{suite}: {test} also fails without a bug: {why}")),
         Outcome::Inconclusive(what) => Some(format!("{suite}: {what}")),
@@ -138,29 +138,6 @@ fn try_fault(fault: Fault, seed: Option<u64>, binaries: &Binaries) -> Trial {
     }
     trial.seconds = started.elapsed().as_secs_f64();
     trial
-}
-
-/// Applies `act` to every item, on a few threads. The results are in the order of the items.
-fn each<T: Sync, R: Send>(items: &[T], act: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let next = AtomicUsize::new(0);
-    let work = || {
-        let mut done = Vec::new();
-        while let Some((at, item)) = take(items, &next) {
-            done.push((at, act(item)));
-        }
-        done
-    };
-    let mut results: Vec<(usize, R)> = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..WORKERS).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().unwrap_or_default()).collect()
-    });
-    results.sort_unstable_by_key(|(at, _)| *at);
-    results.into_iter().map(|(_, result)| result).collect()
-}
-
-fn take<'a, T>(items: &'a [T], next: &AtomicUsize) -> Option<(usize, &'a T)> {
-    let at = next.fetch_add(1, Ordering::Relaxed);
-    items.get(at).map(|item| (at, item))
 }
 
 fn line(trial: &Trial) -> String {
@@ -195,12 +172,6 @@ fn report(trials: &[Trial], started: Instant) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn each_item_is_processed_once_and_results_are_in_order() {
-        let items: Vec<usize> = (0..100).collect();
-        assert_eq!(each(&items, |item| item * 2), (0..100).map(|item| item * 2).collect::<Vec<_>>());
-    }
 
     #[test]
     fn a_surviving_bug_is_a_failure() {

@@ -19,7 +19,6 @@ use mainstay_checker::timing;
 use crate::cargo::{WORKSPACE, cargo};
 use crate::tally::Tally;
 use crate::{cluster, fuzz, images, mutants, test_programs};
-use parallel::Lane;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -60,13 +59,12 @@ pub(crate) enum Part {
     Fuzzing,
 }
 
-/// The stages run in this order. The lanes of a stage run in parallel, and the parts of a lane in order. Lints and
-/// fuzz targets need a compiler, so they never run beside real brokers. A third lane makes two CPUs slower: most
-/// clients send at a fixed rate for as long as their scenario lasts.
-const STAGES: [&[Lane]; 3] = [
-    &[&[Part::Sources]],
-    &[&[Part::Kubernetes, Part::Clients, Part::Bugs], &[Part::Faults, Part::Crates]],
-    &[&[Part::Fuzzing]],
+/// The stages run in this order, and the parts of a stage begin in this order. Lints and fuzz targets need a compiler,
+/// so they never run beside real brokers.
+const STAGES: [&[Part]; 3] = [
+    &[Part::Sources],
+    &[Part::Kubernetes, Part::Faults, Part::Crates, Part::Clients, Part::Bugs],
+    &[Part::Fuzzing],
 ];
 
 /// Time for each fuzz target.
@@ -95,8 +93,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         part.compile()?;
     }
     tally.add_time("compiling", started.elapsed());
-    for lanes in STAGES {
-        parallel::run(lanes, arguments, &mut tally)?;
+    for parts in STAGES {
+        parallel::run(parts, arguments, &mut tally);
     }
     tally.print_times();
     println!("\ntotal: {:.0} s", started.elapsed().as_secs_f64());

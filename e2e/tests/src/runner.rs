@@ -13,8 +13,9 @@ use crate::scenarios::{Scenario, Scope};
 use crate::wait::timeout_option;
 use crate::world::World;
 
-/// How many scenarios run at the same time. Each has three brokers and two clients on this machine.
-const MAX_PARALLEL: usize = 3;
+/// How many scenarios run at the same time. Each has three brokers and two clients on this machine. On two CPUs, a
+/// third one only makes all of them last longer, and their clients send all that time.
+const MAX_PARALLEL: usize = 2;
 
 /// How many lines of the operators' logs belong to a failure.
 const MAX_PROBLEMS: usize = 8;

@@ -3,36 +3,28 @@
 //! Every line that a part prints is shown at once, after the name of the part.
 
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 
 use super::{Arguments, Part};
-use crate::process;
 use crate::tally::Tally;
+use crate::{process, workers};
 
-/// Parts that run one after the other, in parallel with those of other lanes.
-pub(super) type Lane = &'static [Part];
+/// How many parts run at the same time. A third one makes two CPUs slower: most clients send at a fixed rate for as
+/// long as their scenario lasts.
+const WORKERS: usize = 2;
 
-/// Runs the chosen parts of all lanes.
-pub(super) fn run(lanes: &[Lane], arguments: &Arguments, all: &mut Tally) -> Result<()> {
-    let run_lane = |lane: Lane| -> Vec<_> {
-        let parts = lane.iter().filter(|part| arguments.includes(**part));
-        parts.map(|part| (part.name(), run_part(*part, arguments))).collect()
-    };
-    thread::scope(|scope| {
-        let threads: Vec<_> = lanes.iter().map(|lane| scope.spawn(|| run_lane(lane))).collect();
-        for thread in threads {
-            for (name, result) in thread.join().map_err(|_| anyhow!("the results of a part are lost"))? {
-                match result {
-                    Ok(tally) => all.add(&name, tally),
-                    Err(error) => all.count(&name, Some(&format!("{error:#}"))),
-                }
-            }
+/// Runs those of the parts that were chosen.
+pub(super) fn run(parts: &[Part], arguments: &Arguments, all: &mut Tally) {
+    let parts: Vec<Part> = parts.iter().copied().filter(|part| arguments.includes(*part)).collect();
+    let results = workers::map(WORKERS, &parts, |part| run_part(*part, arguments));
+    for (part, result) in parts.iter().zip(results) {
+        match result {
+            Ok(tally) => all.add(&part.name(), tally),
+            Err(error) => all.count(&part.name(), Some(&format!("{error:#}"))),
         }
-        Ok(())
-    })
+    }
 }
 
 fn run_part(part: Part, arguments: &Arguments) -> Result<Tally> {
