@@ -7,8 +7,9 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Child;
+use tokio::process::Command;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::HANG_LIMIT;
 use crate::cluster::{Cluster, Policy};
@@ -18,6 +19,8 @@ use crate::launcher::Launcher;
 pub(crate) const NAME: &str = "example";
 /// Confirmed sends before the kill, and after it.
 const MIN_SENDS: usize = 20;
+/// The JVM reports like this that `main` has failed. In the example, only the start of a client can do that.
+const START_FAILED: &str = "Exception in thread \"main\"";
 
 /// The numbers of the orders, by the first word of their lines.
 #[derive(Debug, Clone, Default)]
@@ -62,16 +65,16 @@ pub(crate) async fn run(program: &Path, folder: &Path, launcher: &Launcher) -> R
     cluster.leader(HANG_LIMIT).await?;
     let programs =
         Programs { launcher, endpoint: cluster.classic_endpoint(), orders: watch::Sender::default() };
-    let mut producer = programs.start("Producer")?;
+    let mut producer = programs.start("Producer");
     programs.wait_more("sent", 1).await?;
-    let _consumer = programs.start("Consumer")?;
+    let _consumer = programs.start("Consumer");
     programs.wait_more("billed", 1).await?;
     programs.wait_more("sent", MIN_SENDS).await?;
     let leader = cluster.leader(HANG_LIMIT).await?;
     cluster.kill(leader).await?;
     programs.wait_more("sent", MIN_SENDS).await?;
-    producer.kill().await?;
-    let _reader = programs.start("DeadLetters")?;
+    producer.shutdown().await;
+    let _reader = programs.start("DeadLetters");
     let orders = programs.wait("the end of all orders", |orders| orders.open().is_empty()).await?;
     orders.check()?;
     let counts: Vec<String> =
@@ -88,18 +91,16 @@ struct Programs<'a> {
 
 impl Programs<'_> {
     /// The program is killed on drop.
-    fn start(&self, class: &str) -> Result<Child> {
+    fn start(&self, class: &str) -> JoinSet<()> {
         let mut command = self.launcher.command(NAME);
-        command.arg(class).env("NAMESRV_ADDR", &self.endpoint).stdout(Stdio::piped());
-        let mut child = command.spawn().context("start e2e/clients/run")?;
-        let mut lines = BufReader::new(child.stdout.take().context("no stdout")?).lines();
-        let orders = self.orders.clone();
-        tokio::spawn(async move {
-            while let Ok(Some(line)) = lines.next_line().await {
-                orders.send_if_modified(|orders| orders.add(&line) == Some(true));
+        command.arg(class).env("NAMESRV_ADDR", &self.endpoint).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let (orders, mut program) = (self.orders.clone(), JoinSet::new());
+        program.spawn(async move {
+            if let Err(error) = supervise(command, orders).await {
+                eprintln!("the example has ended: {error:#}");
             }
         });
-        Ok(child)
+        program
     }
 
     async fn wait_more(&self, event: &str, count: usize) -> Result<Orders> {
@@ -113,5 +114,28 @@ impl Programs<'_> {
         let seen =
             tokio::time::timeout(HANG_LIMIT, orders.wait_for(reached)).await.with_context(timed_out)??;
         Ok(seen.clone())
+    }
+}
+
+/// Runs a program, and starts it again if its start fails, as Kubernetes would. The library gives up the start of a
+/// consumer when its first request takes 3 s.
+async fn supervise(mut command: Command, orders: watch::Sender<Orders>) -> Result<()> {
+    loop {
+        let mut child = command.spawn().context("start e2e/clients/run")?;
+        let mut lines = BufReader::new(child.stdout.take().context("no stdout")?).lines();
+        let orders = orders.clone();
+        tokio::spawn(async move {
+            while let Ok(Some(line)) = lines.next_line().await {
+                orders.send_if_modified(|orders| orders.add(&line) == Some(true));
+            }
+        });
+        let mut errors = BufReader::new(child.stderr.take().context("no stderr")?).lines();
+        loop {
+            let line = errors.next_line().await?.context("its output is closed")?;
+            eprintln!("{line}");
+            if line.starts_with(START_FAILED) {
+                break;
+            }
+        }
     }
 }
