@@ -134,11 +134,21 @@ impl Connection {
         }
     }
 
-    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+    fn socket(&self) -> &TcpStream {
         match &self.transport {
-            Transport::Plain(stream) => stream.local_addr(),
-            Transport::Tls(stream) => stream.get_ref().0.local_addr(),
+            Transport::Plain(stream) => stream,
+            Transport::Tls(stream) => stream.get_ref().0,
         }
+    }
+
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket().local_addr()
+    }
+
+    /// Makes the connection end with a TCP reset, also when the process is killed. Bytes that are still in the socket's
+    /// send buffer are then dropped.
+    pub(crate) fn reset_on_close(&self) -> io::Result<()> {
+        self.socket().set_zero_linger()
     }
 
     /// Counts the client's connection in `open` until it is closed.

@@ -66,6 +66,10 @@ impl ClassicApi {
     /// Serves a client until it disconnects or this broker stops.
     pub(crate) async fn serve(self, connection: Connection) {
         let (peer, Ok(local)) = (connection.connect_info(), connection.local_addr()) else { return };
+        // After an orderly close, the Java client 4 lets its open requests time out. After a reset, it retries at once.
+        if connection.reset_on_close().is_err() {
+            return;
+        }
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let ends = ConnectionEnds { client: canonical(peer.address), broker: canonical(local) };
         let (session, outgoing) = Session::new(ends, peer.network, peer.connection());

@@ -44,6 +44,15 @@ async fn an_invalid_frame_ends_only_its_own_connection() {
     client.ok(send("a", "")).await;
 }
 
+/// Only a reset makes the Java client 4 retry a request that has crossed the close.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_broker_resets_its_connections() {
+    let (server, mut client) = start().await;
+    client.ok(send("a", "")).await;
+    server.stop().await;
+    assert_eq!(client.next(|_| false).await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_sends_are_stored_in_order_although_their_sender_disconnects() {
     let (server, mut client) = start().await;
