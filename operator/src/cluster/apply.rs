@@ -15,6 +15,7 @@ use tracing::info;
 
 use super::{
     client_services,
+    last_applied::LastApplied,
     resources::{
         FieldError, Identity, Plan,
         config_map::Configuration,
@@ -79,16 +80,18 @@ pub async fn apply(
     plan: &Plan,
     domain: &str,
     default_image: &str,
+    last: &mut LastApplied,
 ) -> Result<AppliedGroups, ApplyError> {
+    last.begin();
     for object in objects::supporting(plan, domain) {
-        apply_object(client, &plan.identity, &object).await?;
+        apply_object(client, &plan.identity, &object, last).await?;
     }
     let mut applied = AppliedGroups::new();
     for group in 0..plan.groups {
-        client_services::apply(client, plan, group).await?;
+        client_services::apply(client, plan, group, last).await?;
         let mut conflicts = 0;
         let set = loop {
-            match apply_stateful_set(client, plan, group, domain, default_image).await {
+            match apply_stateful_set(client, plan, group, domain, default_image, last).await {
                 Err(ApplyError::Kube { error, .. }) if is_conflict(&error) && conflicts < MAX_CONFLICTS => {
                     conflicts += 1;
                 }
@@ -114,6 +117,7 @@ async fn apply_stateful_set(
     group: u32,
     domain: &str,
     default_image: &str,
+    last: &mut LastApplied,
 ) -> Result<DynamicObject, ApplyError> {
     let name = names::group(&plan.identity.name, group);
     let found = api(client, &plan.identity, Kind::StatefulSet).get_opt(&name).await;
@@ -130,13 +134,13 @@ async fn apply_stateful_set(
         pods = pods.max(possible_members(client, plan, &name).await?.unwrap_or(before));
     }
     let configuration = Configuration::new(plan, group, pods, domain, &existing)?;
-    apply_object(client, &plan.identity, &configuration.object(plan, group)).await?;
+    apply_object(client, &plan.identity, &configuration.object(plan, group), last).await?;
     let mut object = workload::stateful_set(plan, group, pods, &configuration, default_image, &existing)?;
     if let Some(set) = found {
         // A conflict if the StatefulSet has changed since it was read, for example because another operator grows it.
         object.body["metadata"]["resourceVersion"] = json!(set.resource_version());
     }
-    apply_object(client, &plan.identity, &object).await
+    apply_object(client, &plan.identity, &object, last).await
 }
 
 /// How many pods may have a member, read again from the `BrokerGroup`. `None` if it does not say so yet.
@@ -164,6 +168,7 @@ pub(super) async fn apply_object(
     client: &Client,
     identity: &Identity,
     object: &Object,
+    last: &mut LastApplied,
 ) -> Result<DynamicObject, ApplyError> {
     let api = api(client, identity, object.kind);
     let failed = |error| failed(object.kind, &object.name, error);
@@ -176,13 +181,18 @@ pub(super) async fn apply_object(
             return Err(ApplyError::Deleted { kind, name: object.name.clone() });
         }
     }
-    let params = PatchParams::apply(names::FIELD_MANAGER).force();
-    let written = api.patch(&object.name, &params, &Patch::Apply(&object.body)).await.map_err(failed)?;
-    let before = found.and_then(|found| found.resource_version());
-    if before != written.resource_version() {
+    let before = found.as_ref().and_then(ResourceExt::resource_version);
+    let stored = if let Some(unchanged) = found.filter(|found| last.is_unchanged(object, found)) {
+        unchanged
+    } else {
+        let params = PatchParams::apply(names::FIELD_MANAGER).force();
+        api.patch(&object.name, &params, &Patch::Apply(&object.body)).await.map_err(failed)?
+    };
+    if before != stored.resource_version() {
         info!(kind = object.kind.api().2, name = object.name, created = before.is_none(), "applied");
     }
-    Ok(written)
+    last.insert(object, &stored);
+    Ok(stored)
 }
 
 /// Applies the object with this name if it is `wanted`. Otherwise deletes it, unless it belongs to somebody else.
@@ -193,7 +203,7 @@ pub(super) async fn apply_or_delete(
     wanted: Option<Object>,
 ) -> Result<Option<DynamicObject>, ApplyError> {
     if let Some(object) = wanted {
-        return apply_object(client, identity, &object).await.map(Some);
+        return apply_object(client, identity, &object, &mut LastApplied::default()).await.map(Some);
     }
     let api = api(client, identity, kind);
     let found = match api.get_opt(name).await {

@@ -12,6 +12,7 @@ use tracing::info;
 
 use super::{
     apply::{ApplyError, apply_object},
+    last_applied::LastApplied,
     resources::{Plan, client_services},
 };
 use crate::names;
@@ -24,14 +25,19 @@ const CONTROLLER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 const POD_CONTROLLER: &str = "endpointslice-controller.k8s.io";
 
 /// Gives each broker of the group a cluster IP, and makes the name in routes lead to all of them.
-pub(super) async fn apply(client: &Client, plan: &Plan, group: u32) -> Result<(), ApplyError> {
+pub(super) async fn apply(
+    client: &Client,
+    plan: &Plan,
+    group: u32,
+    last: &mut LastApplied,
+) -> Result<(), ApplyError> {
     let mut found = BTreeSet::new();
     for service in client_services::broker_services(plan, group) {
-        let service = apply_object(client, &plan.identity, &service).await?;
+        let service = apply_object(client, &plan.identity, &service, last).await?;
         found.extend(cluster_ips(&service));
     }
     for object in client_services::route_name(plan, group, &found) {
-        apply_object(client, &plan.identity, &object).await?;
+        apply_object(client, &plan.identity, &object, last).await?;
     }
     delete_pod_addresses(client, plan, group).await
 }

@@ -8,6 +8,7 @@ pub mod config_cleanup;
 mod credentials;
 mod departure;
 mod group_tasks;
+pub mod last_applied;
 mod network;
 pub mod object_watch;
 pub mod reconciler;

@@ -26,6 +26,7 @@ use super::{
     credentials::ClusterCredentials,
     departure::Removal,
     group_tasks::GroupTasks,
+    last_applied::LastApplied,
     network,
     object_watch::{ObjectWatch, cluster_key},
     refusals::{invalid, missing_group, not_applied, surplus_pods, unlisted},
@@ -94,6 +95,7 @@ struct ClusterReconciler<'a> {
     /// Generation and actions of the `BrokerCluster` that was last reconciled, successfully or not.
     reconciled: Option<(Option<i64>, Result<Actions, FieldError>)>,
     applied: Option<Applied>,
+    last_applied: LastApplied,
     refusal: Option<Refusal>,
     started: Instant,
     /// Generation and message of the refusal for which an event was written.
@@ -117,6 +119,7 @@ impl<'a> ClusterReconciler<'a> {
             unrouted_since: None,
             reconciled: None,
             applied: None,
+            last_applied: LastApplied::default(),
             refusal: None,
             started: Instant::now(),
             reported_refusal: None,
@@ -266,7 +269,7 @@ impl<'a> ClusterReconciler<'a> {
         self.credentials.keep(client, &plan.identity, None).await?;
         // A new StatefulSet of a running cluster must not bring another version.
         let image = pods.iter().find_map(broker_image).unwrap_or(&settings.broker_image);
-        let groups = apply::apply(client, plan, &settings.domain, image).await?;
+        let groups = apply::apply(client, plan, &settings.domain, image, &mut self.last_applied).await?;
         if let Err(error) = config_cleanup::delete_unused(self.context, plan).await {
             warn!(cluster = plan.identity.name, %error, "cannot delete unused ConfigMaps");
         }

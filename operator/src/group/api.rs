@@ -111,13 +111,23 @@ impl GroupApi {
                 if reason == "FailedOver" {
                     self.context.metrics.failovers.inc();
                 }
-                let Context { client, settings, .. } = &self.context;
-                for object in self.concerned(warning, reason) {
-                    events::publish(client, &settings.identity, &object, warning, reason, &note).await;
-                }
+                self.write_event(warning, reason, note).await;
                 Ok(Answer::Done)
             }
         }
+    }
+
+    /// Nobody repeats an event, so the writing goes on when the reconciler has given up the call. The client's
+    /// request timeout ends it.
+    async fn write_event(&self, warning: bool, reason: &'static str, note: String) {
+        let (context, objects) = (self.context.clone(), self.concerned(warning, reason));
+        let writing = async move {
+            let Context { client, settings, .. } = &context;
+            for object in objects {
+                events::publish(client, &settings.identity, &object, warning, reason, &note).await;
+            }
+        };
+        let _ = tokio::spawn(writing).await;
     }
 
     /// Reads the revision that pods should have. `None` until the StatefulSet controller has observed the newest

@@ -55,6 +55,17 @@ async fn a_status_is_written_only_if_the_group_has_not_changed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_event_is_written_although_its_call_is_given_up() {
+    const EVENTS: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
+    let api = FakeApi::new();
+    let (_, calls) = group(&api).await;
+    api.meanwhile(Method::POST, EVENTS, tokio::time::sleep(Duration::from_secs(2)));
+    let event = ApiRequest::WriteEvent { warning: false, reason: "LeaderHandedOver", note: String::new() };
+    assert!(tokio::time::timeout(Duration::from_secs(1), calls.call(event)).await.is_err());
+    eventually("the event", || api.objects().into_iter().find(|(path, _)| path.starts_with(EVENTS))).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_evictions_depend_on_pod_disruption_budgets() {
     let api = FakeApi::new();
     let brokers = FakeGroup::start("orders-0", 3, 2, "secret").await;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use mainstay_operator::cluster::{
     apply::{AppliedGroups, ApplyError, apply},
+    last_applied::LastApplied,
     resources::{Identity, Plan, read_spec},
 };
 use serde_json::{Value, json};
@@ -123,9 +124,30 @@ async fn a_cluster_that_is_replaced_at_once_keeps_its_secrets() {
 
 /// Applies the spec as the reconciler of the cluster with this uid.
 async fn apply_for(api: &FakeApi, uid: &str) -> Result<AppliedGroups, ApplyError> {
+    apply_after(&mut LastApplied::default(), api, uid).await
+}
+
+async fn apply_after(last: &mut LastApplied, api: &FakeApi, uid: &str) -> Result<AppliedGroups, ApplyError> {
     let identity = Identity { name: "orders".into(), namespace: "default".into(), uid: uid.into() };
     let plan = Plan::new(identity, read_spec(&sync_spec()).expect("has the right shape")).expect("in order");
-    apply(&api.client(), &plan, "cluster.local", "broker:1").await
+    apply(&api.client(), &plan, "cluster.local", "broker:1", last).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_changed_objects_are_applied_again() {
+    let (api, mut last) = (FakeApi::new(), LastApplied::default());
+    let mut written = async || {
+        apply_after(&mut last, &api, "uid").await.expect("nothing prevents it");
+        api.take_writes().into_iter().map(|(_, path)| path).collect::<Vec<_>>()
+    };
+    assert!(written().await.contains(&SERVICE.to_owned()));
+    // From the second application on, the StatefulSet is applied with its resource version.
+    written().await;
+    assert_eq!(written().await, [""; 0]);
+    let mut service = api.get(SERVICE).expect("there");
+    service["spec"]["selector"]["mainstay.dev/cluster"] = json!("another");
+    api.put(SERVICE, service);
+    assert_eq!(written().await, [SERVICE]);
 }
 
 /// Its reconciler may hear of the deletion later than of the objects that `--cascade=orphan` has released.
