@@ -42,6 +42,11 @@ impl Cluster {
             group.view().serving
         })
         .await;
+        // The leader serves as soon as one follower answers. It rejects changes that need the other one until then.
+        until("both followers have the log", async || {
+            cluster.list().iter().all(|row| row["leads"] == true || row["lag"] == 0)
+        })
+        .await;
         cluster
     }
 

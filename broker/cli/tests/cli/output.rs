@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::server::{Server, closed_pipe, mainstay};
+use crate::server::{CLOSED_PIPE, Server, closed_pipe, mainstay};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_that_were_not_printed_are_not_acknowledged() {
@@ -15,7 +15,7 @@ async fn messages_that_were_not_printed_are_not_acknowledged() {
     let receive = ["message", "receive", "orders", "--group", "billing", "--count", "3"];
     for command in [&receive[..], &["topic", "list"]] {
         let ended = server.run_with_closed_output(command).await;
-        assert_eq!(ended.status.code(), Some(141), "{ended:?}");
+        assert_eq!(ended.status.code(), Some(CLOSED_PIPE), "{ended:?}");
         assert_eq!(String::from_utf8(ended.stderr).unwrap(), "", "a closed output is not reported");
     }
     let in_flight = async |group: &str| {
@@ -45,7 +45,8 @@ async fn a_binary_body_is_printed_unchanged() {
 async fn a_send_that_fails_midway_prints_what_was_sent() {
     let server = Server::start().await;
     server.line("topic create orders").await;
-    let mut command = server.command(&["message", "send", "orders", "body", "--count", "20000"]);
+    // So many that the command is still sending, however late the broker stops.
+    let mut command = server.command(&["message", "send", "orders", "body", "--count", "10000000"]);
     let mut sending = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut shown = vec![0; 100];
     sending.stdout.as_mut().unwrap().read_exact(&mut shown).unwrap();

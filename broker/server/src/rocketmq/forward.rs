@@ -277,9 +277,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_without_a_connection_was_not_executed() {
-        let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = unused.local_addr().unwrap();
-        drop(unused);
+        // The socket does not listen, but keeps other tests from taking its port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap();
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
         let status = MessagingServiceClient::new(channel)
             .heartbeat(mainstay_proto::rocketmq::HeartbeatRequest::default())

@@ -109,6 +109,14 @@ async fn full_batches_wait_for_a_hanging_disk_up_to_a_bound_in_bytes() {
     stall.set(true);
     let first = handle.propose(publish("orders", "first"), soon()).await;
     assert!(matches!(first, Err(ProposeError::FlushTimeout)), "{first:?}");
+    // A writer that is late would take some of the next batches along, and they would not count as queued.
+    until("the writer has written the first message", async || {
+        let (fs, folder) = (&group.nodes[0].fs, std::path::Path::new("/data/log"));
+        let names = fs.list(folder).unwrap();
+        let segment = names.iter().filter(|name| name.to_string_lossy().ends_with(".seg")).min().unwrap();
+        fs.contents(&folder.join(segment)).unwrap().windows(5).position(|bytes| bytes == b"first")
+    })
+    .await;
     let mebibyte = |number: u32| {
         let Command::Publish(small) = publish("orders", &number.to_string()) else { unreachable!() };
         handle.propose(Command::Publish(Publish { body: vec![0; 1 << 20].into(), ..small }), soon())
@@ -326,6 +334,7 @@ async fn a_damaged_log_is_restored_by_other_replicas_but_a_single_broker_does_no
     let damaged = (leader + 1) % 3;
     until("the follower has all", async || (bodies(&group.handle(damaged)).await.len() == 20).then_some(()))
         .await;
+    group.until_replicated(damaged).await;
     group.kill(damaged);
     damage_newest_segment(&group.nodes[damaged].fs);
     group.start_node(damaged).await;

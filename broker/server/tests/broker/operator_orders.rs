@@ -160,6 +160,8 @@ async fn a_forced_promotion_quarantines_what_the_old_leader_had_not_replicated()
         (bodies(&group.handle(0)).await == ["shipped", "after"]).then_some(())
     })
     .await;
+    // The state is rolled back at once, but the log's writer moves the tail later.
+    until("the tail is in quarantine", async || group.handle(0).quarantined().pop()).await;
     let status = group.control(0).await.status(StatusRequest {}).await.unwrap().into_inner();
     let records: u64 = status.quarantined.iter().map(|file| file.records).sum();
     assert_eq!(records as usize, not_shipped, "{:?}", status.quarantined);

@@ -221,5 +221,5 @@ async fn the_unreplicated_tail_of_a_removed_leader_is_quarantined_when_it_return
     .await;
     change_members(&group, Mode::Raft, &[0, 1]).await;
     until_has(&group, 0, &["replicated".to_owned(), "alone".to_owned()]).await;
-    assert!(!old.quarantined().is_empty());
+    until("the tail is in quarantine", async || old.quarantined().pop()).await;
 }

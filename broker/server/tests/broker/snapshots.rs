@@ -85,10 +85,13 @@ async fn a_damaged_snapshot_is_skipped() {
     group.kill(0);
     let newest = files(&group, 0).pop().unwrap();
     group.nodes[0].fs.flip_bit(&newest, 700, 3).unwrap();
+    let damaged = group.nodes[0].fs.contents(&newest).unwrap();
     group.start_node(0).await;
     group.leader().await;
     assert_eq!(bodies(&group.handle(0)).await, (0..70).map(large).collect::<Vec<_>>());
-    assert!(!files(&group, 0).contains(&newest), "it must not count as one of the two retained snapshots");
+    // The replay may write an intact snapshot of the same name.
+    let is_kept = group.nodes[0].fs.contents(&newest).is_ok_and(|content| content == damaged);
+    assert!(!is_kept, "it must not count as one of the two retained snapshots");
     for file in files(&group, 0) {
         let _ = group.nodes[0].fs.flip_bit(&file, 700, 3);
     }

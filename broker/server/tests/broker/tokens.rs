@@ -107,9 +107,12 @@ async fn a_restarted_broker_with_a_new_token_is_accepted_once_the_others_have_he
     })
     .await;
     send(&group.handle(leader), "kept").await;
-    // The operator knows both tokens, and calls all brokers all the time.
+    // Both are checked first: once one of them knows the new token, the other one can learn it from a broker.
     for node in others {
         assert!(status(&group, node, &[NEW]).await.is_none());
+    }
+    // The operator knows both tokens, and calls all brokers all the time.
+    for node in others {
         assert!(status(&group, node, &[NEW, SECRET]).await.is_some());
         assert!(status(&group, node, &[NEW]).await.is_some());
     }

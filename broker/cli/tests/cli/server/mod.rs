@@ -4,7 +4,7 @@
 //! also has fixed deadlines, from half a second to five seconds. A command that fails at one of them has an unknown
 //! outcome: see [`attempt`].
 
-use std::io::PipeWriter;
+use std::io::{PipeWriter, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -20,6 +20,8 @@ use tokio::task::block_in_place;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// A command that takes this long may have missed a fixed deadline of the broker.
 pub(crate) const SLOW: Duration = Duration::from_millis(500);
+/// The exit code of a command whose output was closed.
+pub(crate) const CLOSED_PIPE: i32 = 141;
 
 /// The configuration of a single broker on ports from the system, with timeouts that no slow machine reaches.
 pub(crate) fn config(data: PathBuf) -> Config {
@@ -36,7 +38,9 @@ pub(crate) fn config(data: PathBuf) -> Config {
 pub(crate) fn attempt(mut command: Command) -> Option<Output> {
     let start = Instant::now();
     let output = command.output().unwrap();
-    (output.status.success() || start.elapsed() < SLOW).then_some(output)
+    // A closed output is no missed deadline.
+    let has_result = matches!(output.status.code(), Some(0 | CLOSED_PIPE));
+    (has_result || start.elapsed() < SLOW).then_some(output)
 }
 
 /// Runs a command that does no harm if it takes effect twice.
@@ -60,7 +64,10 @@ pub(crate) fn mainstay(arguments: &[&str]) -> Command {
 
 /// A pipe whose reader is gone, as after `| head`.
 pub(crate) fn closed_pipe() -> PipeWriter {
-    std::io::pipe().unwrap().1
+    let mut writer = std::io::pipe().unwrap().1;
+    // A process that another test is starting may still have a copy of the reader.
+    while writer.write_all(&[0; 4096]).is_ok() {}
+    writer
 }
 
 pub(crate) struct Server {

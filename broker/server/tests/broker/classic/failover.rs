@@ -51,7 +51,9 @@ async fn checks_and_replies_reach_a_producer_on_another_replica_before_its_first
         .ok(send("half", "TRAN_MSG=true,PGROUP=p,CHECK_IMMUNITY_TIME_IN_SECONDS=1,REPLY_TO_CLIENT=asker"))
         .await;
     let check = producer.called(CHECK_TRANSACTION_STATE).await;
-    producer.once(end_transaction(number(&check, "commitLogOffset"), 8)).await;
+    // A follower may give up a decision that the leader has stored. The repeated one then finds no open transaction.
+    let ended = producer.call(end_transaction(number(&check, "commitLogOffset"), 8)).await;
+    assert!(ended.code == SUCCESS || (ended.code == ILLEGAL_OPERATION && producer.was_given_up), "{ended:?}");
     // The broker would have closed a connection that was silent while the check was due.
     let mut consumer = connect(&group, leader + 2).await;
     assert_eq!(bodies(&consumer.ok(pull("t", 0)).await), bodies(&check));

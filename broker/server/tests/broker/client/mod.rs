@@ -84,14 +84,19 @@ impl Client {
         self.grpc.clone().send_message(request).await.unwrap().into_inner()
     }
 
-    /// Sends messages and expects success. A freeze of the machine may break the connection between two brokers, so a
-    /// slow failure is repeated.
-    pub(crate) async fn send_ok(&self, messages: Vec<Message>) -> SendMessageResponse {
+    /// Sends messages, and repeats a slow failure: a freeze of the machine may break the connection between two brokers.
+    pub(crate) async fn send_again_if_late(&self, messages: Vec<Message>) -> SendMessageResponse {
         let began = Instant::now();
-        let mut answer = self.send(messages.clone()).await;
+        let answer = self.send(messages.clone()).await;
         if answer.entries.iter().any(|entry| is_late(code(&entry.status), began)) {
-            answer = self.send(messages).await;
+            return self.send(messages).await;
         }
+        answer
+    }
+
+    /// Like [`Self::send_again_if_late`], and expects success.
+    pub(crate) async fn send_ok(&self, messages: Vec<Message>) -> SendMessageResponse {
+        let answer = self.send_again_if_late(messages).await;
         assert_eq!(code(&answer.status), Code::Ok, "{answer:?}");
         answer
     }

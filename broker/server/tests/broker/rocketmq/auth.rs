@@ -346,7 +346,7 @@ async fn every_broker_group_knows_the_users_and_forwarded_calls_are_not_checked_
     first.propose(create("ann", rights(&["publish,subscribe:topic:t", "subscribe:group:g"]))).await;
     let ann = second.client().signed("ann", SECRET);
     let sent = until("the second broker group has received the user", async || {
-        Some(ann.send(vec![message("t", "m", "x")]).await)
+        Some(ann.send_again_if_late(vec![message("t", "m", "x")]).await)
             .filter(|sent| code(&sent.status) != Code::Unauthorized)
     })
     .await;

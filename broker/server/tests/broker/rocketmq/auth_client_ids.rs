@@ -111,7 +111,8 @@ async fn settings_are_refused_on_a_stream_with_an_old_secret() {
         ..Settings::default()
     };
     let command = TelemetryCommand { command: Some(Telemetry::Settings(settings)), status: None };
-    stream.commands.send(command).await.unwrap();
+    // On a slow machine, the broker's regular check of the secret has ended the stream already.
+    let _ = stream.commands.send(command).await;
     let ended = stream.next().await.unwrap_err();
     assert_eq!(ended.code(), tonic::Code::PermissionDenied, "{ended:?}");
     server.stop().await;

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use mainstay_checker::timing;
 use mainstay_proto::rocketmq::*;
 
-use crate::client::{LONG, SHORT, code, handle, ids, message, polling, resource, tagged};
+use crate::client::{EARLY, LONG, SHORT, code, handle, ids, message, polling, resource, tagged};
 use crate::server;
+use crate::support::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_is_delivered_unchanged_and_not_again_after_its_acknowledgement() {
@@ -117,8 +118,15 @@ async fn a_consumer_that_disconnects_during_a_poll_gets_no_messages() {
         async move { client.receive(polling("g", "t", LONG)).await }
     });
     server.until_polls_wait(1).await;
+    let aborted = Instant::now();
     poll.abort();
     assert!(poll.await.is_err_and(|error| error.is_cancelled()));
+    // Another task of the client tells the broker, and the send could overtake that task.
+    until("the broker has dropped the call", async || {
+        (server.metric(r#"mainstay_memory_used_bytes{share="polls"}"#).await == 0).then_some(())
+    })
+    .await;
+    assert!(aborted.elapsed() < EARLY, "the call has lasted until the end of its poll");
     client.send_ok(vec![message("t", "m", "x")]).await;
     // Long before the visibility timeout that the aborted poll would have set.
     let received = client.receive(polling("g", "t", LONG)).await;

@@ -24,7 +24,8 @@ async fn a_follower_answers_every_call_like_the_leader() {
     assert_eq!(code(&one.route("t").await.status), Code::Ok);
     assert_eq!(code(&one.route("nowhere").await.status), Code::TopicNotFound);
 
-    let sent = one.send(vec![message("t", "1", "a"), message("t", "2", ""), message("t", "3", "c")]).await;
+    let messages = vec![message("t", "1", "a"), message("t", "2", ""), message("t", "3", "c")];
+    let sent = one.send_again_if_late(messages).await;
     let codes: Vec<_> = sent.entries.iter().map(|entry| code(&entry.status)).collect();
     assert_eq!(codes, [Code::Ok, Code::MessageBodyEmpty, Code::Ok]);
 

@@ -129,7 +129,8 @@ async fn too_few_replicas_are_reported_in_time() {
 async fn a_quorum_lost_while_a_message_is_replicated_is_reported_in_time() {
     let group = sync_pair("mode = \"sync\"\nmin_in_sync = 2\nack_timeout = \"1500ms\"").await;
     let refused = until("the leader appends a message before it notices the loss", async || {
-        group.leader().await;
+        // The leader serves without the other replica, which needs time to connect again after an attempt.
+        until("the leader hears the other replica", async || group.view(0).writable.then_some(())).await;
         group.network.isolate(1).await;
         let refused = Refused::send(&client(&group, 0), "unknown").await;
         group.network.heal(1);

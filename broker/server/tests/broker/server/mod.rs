@@ -233,8 +233,9 @@ impl Server {
     pub(crate) async fn restart_after(self, change: impl FnOnce(&Path)) -> Self {
         let Self { broker, addresses, data, config } = self;
         broker.stop().await;
-        change(&config.data);
+        // Another test could get the port while the data is changed.
         let internal = TcpListener::bind(addresses.internal).await.unwrap();
+        change(&config.data);
         let ports = Ports::with_internal(&config, internal).await.unwrap();
         run(config, ports, data).await
     }

@@ -127,6 +127,7 @@ async fn a_start_with_the_complete_log_removes_the_marker() {
         (bodies(&group.handle(follower)).await.len() == 10).then_some(())
     })
     .await;
+    group.until_replicated(follower).await;
     let membership = membership(&group, leader).await;
     group.kill(follower);
     let fs = &group.nodes[follower].fs;

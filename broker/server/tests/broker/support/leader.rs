@@ -96,11 +96,15 @@ impl Group {
         }
     }
 
-    /// Waits until the node has applied everything that the leader has applied.
+    /// Waits until the node has applied and persisted everything that the leader has applied. A follower applies batches
+    /// from memory, so a kill could still take them from it.
     pub(crate) async fn until_replicated(&self, node: usize) {
         let applied = self.status(self.leader().await).await.applied;
-        until("the log is replicated", async || (self.status(node).await.applied >= applied).then_some(()))
-            .await;
+        until("the log is replicated", async || {
+            let status = self.status(node).await;
+            (status.applied >= applied && status.consensus?.persisted >= applied).then_some(())
+        })
+        .await;
     }
 
     /// Proposes the command to the current leader until one acknowledges it, as a client would. An earlier attempt may

@@ -193,10 +193,12 @@ impl Group {
         let node = &mut self.nodes[index];
         node.fs = node.fs.kill();
         node.broker = None;
+        self.network.stopped(index);
     }
 
     pub(crate) async fn stop(&mut self, index: usize) {
         self.nodes[index].broker.take().unwrap().stop().await;
+        self.network.stopped(index);
     }
 
     /// Waits until the broker has failed, and returns the reason.

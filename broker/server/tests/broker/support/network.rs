@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 pub(crate) struct Network {
-    /// The address of each node, once it has started.
+    /// The address of each node, while it runs.
     targets: Vec<watch::Sender<Option<SocketAddr>>>,
     relays: BTreeMap<(usize, usize), Relay>,
 }
@@ -37,6 +37,11 @@ impl Network {
     /// Sets the address of a node that has started.
     pub(crate) fn started(&self, node: usize, address: SocketAddr) {
         self.targets[node].send_replace(Some(address));
+    }
+
+    /// Forgets the address of a node. A broker of another test may get its port, and has the same names and token.
+    pub(crate) fn stopped(&self, node: usize) {
+        self.targets[node].send_replace(None);
     }
 
     /// The address at which `from` reaches `to`.
