@@ -8,7 +8,8 @@ import java.util.concurrent.TimeUnit;
  * complete.
  */
 final class Stop {
-    private static final long TIMEOUT_SECONDS = 15;
+    /** Only for a program that hangs. After this time, the process ends with the exit code of the signal. */
+    private static final long TIMEOUT_SECONDS = 120;
     private final CountDownLatch requested = new CountDownLatch(1);
 
     Stop() {

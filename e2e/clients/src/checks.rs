@@ -90,8 +90,9 @@ pub(crate) struct Summary {
 pub(crate) fn check(workload: &Workload, files: &Files, timeline: &Timeline, enough: u64) -> Result<Summary> {
     let killed_at = timeline.killed_at;
     let mut histories = files.read()?;
+    doubt_repeated_sends(&mut histories[0], None);
     if let (Some(_), Some(revoked)) = (&files.revoked_producer, histories.last_mut()) {
-        doubt_repeated_sends(revoked, killed_at);
+        doubt_repeated_sends(revoked, Some(killed_at));
     }
     if let Some(second_member) = &files.second_member {
         for member in [&histories[1], &History::read(second_member)?] {
@@ -175,13 +176,14 @@ fn check_evidence(
     Ok(text)
 }
 
-/// A client reports only the rejection of its last attempt. Until all brokers knew of the revocation, an earlier attempt
-/// may have been stored and timed out.
-fn doubt_repeated_sends(history: &mut History, revoked_at: Moment) {
-    for send in
-        history.sends.iter_mut().filter(|send| send.call.invoked < revoked_at && send.tries != Some(1))
-    {
-        if let Outcome::Failed(error) = &send.outcome {
+/// A library reports only the rejection of its last attempt, and an earlier attempt may have been stored and timed out.
+/// Any producer can be rejected, because a broker that lags or has just started may not know its user yet. So the
+/// rejection of a repeated send is only certain from `revoked_at` on, when no broker may accept any attempt.
+fn doubt_repeated_sends(producer: &mut History, revoked_at: Option<Moment>) {
+    for send in &mut producer.sends {
+        let had_no_right = revoked_at.is_some_and(|revoked_at| send.call.invoked >= revoked_at);
+        let is_certain = had_no_right || send.tries.is_some_and(|tries| tries <= 1);
+        if let (Outcome::Failed(error), false) = (&send.outcome, is_certain) {
             send.outcome = Outcome::Unknown(error.clone());
         }
     }
@@ -197,4 +199,47 @@ fn check_refusals(revoked_producer: &Path, killed_at: Moment) -> Result<String> 
     let rejected = later.iter().filter(|send| matches!(send.outcome, Outcome::Failed(_))).count();
     ensure!(rejected > 0, "no send was rejected after the kill");
     Ok(format!(", {rejected} rejected after the kill"))
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_checker::{Client, Interval, Kind, Role, Send};
+
+    use super::*;
+
+    /// Whether the rejection of a send that began at `Moment(10)` stays certain.
+    fn is_certain(tries: Option<u32>, revoked_at: Option<Moment>) -> bool {
+        let mut producer = History::new(Client {
+            name: "producer".to_owned(),
+            clock: "boot".to_owned(),
+            topic: "orders".to_owned(),
+            role: Role::Producer,
+        });
+        producer.sends.push(Send {
+            id: "producer-0".to_owned(),
+            checksum: String::new(),
+            tag: None,
+            kind: Kind::Normal,
+            call: Interval { invoked: Moment(10), completed: Some(Moment(20)) },
+            outcome: Outcome::Failed("UNAUTHORIZED".to_owned()),
+            tries,
+        });
+        doubt_repeated_sends(&mut producer, revoked_at);
+        matches!(producer.sends[0].outcome, Outcome::Failed(_))
+    }
+
+    #[test]
+    fn a_rejection_is_certain_without_an_earlier_attempt() {
+        assert!(is_certain(Some(0), None));
+        assert!(is_certain(Some(1), None));
+    }
+
+    #[test]
+    fn a_repeated_send_is_only_certainly_rejected_if_it_began_without_the_right() {
+        for tries in [Some(2), None] {
+            assert!(!is_certain(tries, None));
+            assert!(!is_certain(tries, Some(Moment(11))));
+            assert!(is_certain(tries, Some(Moment(10))));
+        }
+    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use mainstay_checker::Moment;
 use mainstay_proto::control::control_client::ControlClient;
-use mainstay_proto::control::{Role, StatusRequest};
+use mainstay_proto::control::{Role, StatusRequest, StatusResponse};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -120,9 +120,36 @@ impl Cluster {
         Ok(found.with_context(|| format!("there is no leader after {limit:?}"))?.0)
     }
 
+    /// Waits until every broker has applied all that is committed now. All brokers must be running.
+    pub(crate) async fn wait_applied(&self, limit: Duration) -> Result<()> {
+        let applied = async {
+            let mut committed = 0;
+            for channel in &self.channels {
+                committed = status_of(channel).await.commit_index.max(committed);
+            }
+            for channel in &self.channels {
+                while status_of(channel).await.applied_index < committed {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
+        };
+        let applied = tokio::time::timeout(limit, applied).await;
+        applied.with_context(|| format!("a broker still lags after {limit:?}"))
+    }
+
     /// Moments at which a leader may have been lost, for the history checker. A slow machine causes elections, too.
     pub(crate) fn leader_lost(&self) -> Vec<Moment> {
         self.leader_lost.borrow().clone()
+    }
+}
+
+/// Asks a broker until it answers.
+async fn status_of(channel: &Channel) -> StatusResponse {
+    loop {
+        if let Ok(status) = ControlClient::new(channel.clone()).status(StatusRequest {}).await {
+            return status.into_inner();
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

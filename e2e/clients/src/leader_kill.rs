@@ -108,6 +108,8 @@ pub(crate) async fn all(
     let settled_at = Moment::now();
     run.revoke(&admin).await?;
     run.wait_refusals().await;
+    // Each broker checks rights by what it has applied, and after the kill a client may connect to any of them.
+    run.cluster.wait_applied(HANG_LIMIT).await?;
     // On a busy machine, the leader may have changed.
     let leader = run.cluster.leader(HANG_LIMIT).await?;
     let killed_at = Moment::now();

@@ -103,7 +103,8 @@ final class AdminScenes {
         DefaultMQAdminExt client = admin.client();
         consumed(stage, admin);
         Stage.same("the queues", Stage.QUEUES, client.examineTopicStats(stage.name).getOffsetTable().size());
-        Stage.same("the lag", 0L, client.examineConsumeStats(stage.name).computeTotalDiff());
+        // A delayed pull may commit an older offset, until the consumer commits again.
+        stage.until(() -> "a lag of 0", () -> client.examineConsumeStats(stage.name).computeTotalDiff() == 0);
         Stage.same("the groups of the topic", Set.of(stage.name),
             client.queryTopicConsumeByWho(stage.name).getGroupList());
         var consumers = client.examineConsumerConnectionInfo(stage.name);

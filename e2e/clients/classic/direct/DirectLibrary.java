@@ -110,7 +110,13 @@ final class DirectLibrary implements Library {
     @Override
     public Poller pull(Connection connection, Subscription subscription) throws MQClientException {
         DefaultLitePullConsumer consumer = subscription.pullConsumer(connection);
-        consumer.start();
+        try {
+            consumer.start();
+        } catch (MQClientException | IllegalStateException problem) {
+            // In 4.9, it would stay a member of its group, and hold queues that nobody polls.
+            consumer.shutdown();
+            throw problem;
+        }
         return new Poller(consumer, () -> consumer.poll(Poller.WAIT));
     }
 

@@ -154,11 +154,16 @@ func commit(s *stage) {
 }
 
 // rollback commits at every check. So if the broker had missed the rollback, that message would come, too. But in a
-// disturbed scenario, the rollback may have been lost or late, and a check must repeat it.
+// disturbed scenario, the rollback may have been lost or late, and a check must repeat it. So must a check that comes
+// before the next message is stored, because it may have overtaken the rollback.
 func rollback(s *stage) {
+	var isKeptStored atomic.Bool
 	sendDroppedAndKept(s, func(body string, asked bool) primitive.LocalTransactionState {
+		if body == "kept" {
+			isKeptStored.Store(true)
+		}
 		switch {
-		case body == "dropped" && (!asked || s.isDisturbed()):
+		case body == "dropped" && (!asked || !isKeptStored.Load() || s.isDisturbed()):
 			return primitive.RollbackMessageState
 		case asked:
 			return primitive.CommitMessageState

@@ -3,6 +3,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
@@ -86,11 +87,15 @@ final class WaitingScenes {
 
     /**
      * Checks commit. So if the broker had missed the rollback, that message would come first. But in a disturbed
-     * scenario, the rollback may have been lost or late, and a check must repeat it.
+     * scenario, the rollback may have been lost or late, and a check must repeat it. So must a check that comes before
+     * the next message is stored, because it may have overtaken the rollback.
      */
     private static void rollback(Stage stage) throws Exception {
+        AtomicBoolean isKeptStored = new AtomicBoolean();
         sendDroppedAndKept(stage, (body, asked) -> {
-            if (body.equals("dropped") && (!asked || stage.isDisturbed())) {
+            if (body.equals("kept")) {
+                isKeptStored.set(true);
+            } else if (!asked || !isKeptStored.get() || stage.isDisturbed()) {
                 return LocalTransactionState.ROLLBACK_MESSAGE;
             }
             return asked ? LocalTransactionState.COMMIT_MESSAGE : LocalTransactionState.UNKNOW;

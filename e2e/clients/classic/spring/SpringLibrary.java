@@ -114,6 +114,8 @@ final class SpringLibrary implements Library {
         RocketMQTemplate template = new RocketMQTemplate();
         template.setConsumer(subscription.pullConsumer(connection));
         template.afterPropertiesSet();
+        // The template only logs a failed start.
+        Stage.expect(template.getConsumer().isRunning(), "the pull consumer has not started");
         return new Poller(template.getConsumer(), () -> template.receive(MessageExt.class, Poller.WAIT));
     }
 
