@@ -122,6 +122,11 @@ impl Traffic {
         self.audit = false;
     }
 
+    /// Sends one more message, to this broker. Its outcome goes to the history.
+    pub(crate) async fn send_to(&self, broker: usize) -> Result<()> {
+        self.producer.send(&self.producer.next_id(), broker, None).await.map(drop)
+    }
+
     /// Waits for this many more acknowledged sends.
     pub(crate) async fn acknowledge_more(&self, count: usize) -> Result<()> {
         let wanted = self.progress.counts().acknowledged + count;

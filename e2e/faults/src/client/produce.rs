@@ -103,13 +103,16 @@ impl Producer {
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
                 _ = pace.tick() => {}
             }
-            let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-            let id = format!("{}-{number}", self.history.client());
-            if !self.send(&id, broker, message_group.as_deref()).await? {
+            if !self.send(&self.next_id(), broker, message_group.as_deref()).await? {
                 broker += 1;
                 tokio::time::sleep(PAUSE).await;
             }
         }
+    }
+
+    pub(crate) fn next_id(&self) -> String {
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        format!("{}-{number}", self.history.client())
     }
 
     /// Sends one message. Returns whether it was acknowledged.

@@ -6,10 +6,11 @@ use anyhow::{Context, Result, ensure};
 use mainstay_checker::{Moment, timing};
 use mainstay_proto::control::TopicType;
 
-use crate::broker::{Flush, Mode, Setup};
+use crate::broker::{Broker, Flush, Mode, Setup};
 use crate::client::produce::{Kind, Load};
 use crate::group::{Disks, Group, MEMBERS};
 use crate::traffic::{CheckResult, GROUP, Traffic};
+use crate::wait::eventually;
 use crate::world::{MAX_RECOVERY, PRODUCER, World};
 
 const TOPIC: &str = "later";
@@ -36,18 +37,27 @@ pub(super) async fn set(world: &mut World<'_>) -> Result<()> {
             broker.set_clock(hours * HOUR)?;
             world.log.print(format!("the clock of {} is off by {hours:+} h", broker.name()));
             traffic.acknowledge_more(SENDS_PER_CLOCK).await?;
+            // A delayed broker could otherwise miss the whole time in which its clock is wrong.
+            wait_clock_noticed(broker).await?;
         }
-        ensure!(
-            broker.has_logged("wall clock"),
-            "{} did not notice its clock, so nothing was tested; a static program needs --dynamic-broker",
-            broker.name()
-        );
     }
     for hours in [1, -1] {
         wrong_from_the_start(world, &mut group, &traffic, hours).await?;
     }
     let result = world.recover_and_check(&mut group, traffic).await?;
     check_lateness(world, &result)
+}
+
+async fn wait_clock_noticed(broker: &Broker) -> Result<()> {
+    eventually("the broker to notice its clock", async || {
+        ensure!(
+            broker.has_logged("wall clock"),
+            "{} did not notice its clock, so nothing was tested; a static program needs --dynamic-broker",
+            broker.name()
+        );
+        Ok(())
+    })
+    .await
 }
 
 /// A broker whose clock was wrong from its start becomes the leader.

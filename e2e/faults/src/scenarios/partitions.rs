@@ -10,10 +10,12 @@ use rand::seq::IndexedRandom;
 
 use crate::broker::{Flush, Mode};
 use crate::client::produce::Load;
+use crate::control::Control;
 use crate::group::{Disks, Group, MEMBERS};
 use crate::log::seconds;
 use crate::network::{Host, Link, both_directions};
 use crate::traffic::Traffic;
+use crate::wait::POLL_INTERVAL;
 use crate::world::World;
 
 /// How long a partition lasts. It is longer than lease and election timeout together.
@@ -32,7 +34,7 @@ fn others(broker: usize) -> impl Iterator<Item = Host> {
 }
 
 /// Blocks these links for a while and checks that the group recovers. With `new_leader`, another broker must become the
-/// leader. Returns whether `leader` was seen to serve within the partition.
+/// leader. Returns whether `leader` was seen to store new entries within the partition and its lease.
 async fn partition(
     world: &mut World<'_>,
     group: &mut Group,
@@ -45,12 +47,15 @@ async fn partition(
     world.network.block_only(links)?;
     let moment = Moment::now();
     world.log.print(format!("{what} ({})", group.name(leader)));
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    let served = group.control.status(leader).await.is_some_and(|status| status.serving);
-    if new_leader {
-        let new = group.wait_other_leader(leader).await?;
-        world.log.print(format!("{} is the new leader after {}", group.name(new), seconds(began.elapsed())));
-    }
+    let (control, log) = (group.control.clone(), world.log);
+    let election = async {
+        if new_leader {
+            let new = group.wait_other_leader(leader).await?;
+            log.print(format!("{} is the new leader after {}", group.name(new), seconds(began.elapsed())));
+        }
+        anyhow::Ok(())
+    };
+    let (stored, ()) = tokio::try_join!(stores_within_lease(&control, traffic, leader), election)?;
     world.record_pause(traffic, what, moment).await?;
     tokio::time::sleep(PARTITION_TIME.saturating_sub(began.elapsed())).await;
     world.network.unblock_all()?;
@@ -58,13 +63,32 @@ async fn partition(
     group.wait_healthy().await?;
     world.record_pause(traffic, "end of a partition", reconnected).await?;
     traffic.acknowledge_more(50).await?;
-    Ok(served)
+    Ok(stored)
+}
+
+/// Sends a message to `leader`, and returns whether its durable log grew while it still served. The producer's sessions
+/// are not enough for that: after failed sends, all of them may be using other brokers.
+async fn stores_within_lease(control: &Control, traffic: &Traffic, leader: usize) -> Result<bool> {
+    let Some(before) = control.status(leader).await else { return Ok(false) };
+    let stores = async {
+        // Consumers add entries too, so the send gets a head start.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        while let Some(status) = control.status(leader).await.filter(|status| status.serving) {
+            if status.persisted_index > before.last_index {
+                return true;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        false
+    };
+    let (sent, stored) = tokio::join!(traffic.send_to(leader), stores);
+    sent.map(|()| stored)
 }
 
 pub(super) async fn leader_cut_off(world: &mut World<'_>) -> Result<()> {
     let (mut group, traffic) = begin(world).await?;
     // A leader that is cut off must acknowledge nothing while its lease lasts. A freeze of the machine can use up the
-    // lease before any send arrives, and then the partition has not tested that.
+    // lease before any send is stored, and then the partition has not tested that.
     while !cut_off(world, &mut group, &traffic, false).await? {}
     cut_off(world, &mut group, &traffic, true).await?;
     world.recover_and_check(&mut group, traffic).await?.ensure_clean()
