@@ -9,6 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mainstay_checker::History;
 use mainstay_clusters::wait_until;
+use nix::sys::signal::{self, Signal};
+use nix::unistd::Pid;
 
 use super::{Order, TrafficOptions};
 use crate::deployment::Deployment;
@@ -62,6 +64,7 @@ impl Client {
         arguments: &[&str],
     ) -> Result<Self> {
         let world = deployment.world();
+        world.install_client(options.language)?;
         let name = format!("{}-{}-{role}", deployment.namespace(), options.topic);
         let history = world.results().join(format!("{name}.jsonl"));
         let log = world.results().join(format!("{name}.log"));
@@ -201,10 +204,6 @@ fn launcher(
 }
 
 fn terminate(child: &Child) -> Result<()> {
-    let pid = child.id().to_string();
-    ensure!(
-        mainstay_clusters::succeeds(Command::new("kill").args(["-TERM", &pid])),
-        "cannot send SIGTERM to process {pid}"
-    );
-    Ok(())
+    let pid = Pid::from_raw(child.id().try_into()?);
+    signal::kill(pid, Signal::SIGTERM).with_context(|| format!("send SIGTERM to process {pid}"))
 }
