@@ -9,7 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use mainstay_checker::{Moment, timing};
 use mainstay_clusters::wait_until;
 use serde_json::Value;
@@ -214,14 +214,17 @@ impl<'w> Deployment<'w> {
     /// Kills a broker and deletes its volume. The StatefulSet then creates a new pod with the same name and a new
     /// volume. Kubernetes deletes the volume claim only after the old pod is gone, and creates the new pod only after
     /// that.
-    pub(crate) fn lose_volume(&self, pod: &str) -> Result<Moment> {
-        let claim = format!("pvc/data-{pod}");
-        let before = self.uid(&claim)?;
+    pub(crate) fn lose_volume(&self, pod: &str) -> Result<()> {
+        let (claim, object) = (format!("pvc/data-{pod}"), format!("pod/{pod}"));
+        let (before, old_pod) = (self.uid(&claim)?, self.uid(&object)?);
         let arguments = ["delete", &claim, "--wait=false"];
         self.kubectl(&arguments)?;
-        let killed = self.kill(pod)?;
-        self.wait_other_uid(&claim, &before)?;
-        Ok(killed)
+        // The operator evicts a follower whose claim is being deleted, and may be quicker than the kill.
+        if let Err(error) = self.kill(pod) {
+            let now = &self.find(&object)?.unwrap_or_default()["metadata"];
+            ensure!(text(&now["uid"]) != old_pod || !now["deletionTimestamp"].is_null(), error);
+        }
+        self.wait_other_uid(&claim, &before)
     }
 
     /// Reasons and messages of the events in the namespace.

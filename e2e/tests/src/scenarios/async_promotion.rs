@@ -31,10 +31,12 @@ pub(super) const TAIL_NOT_REPLICATED: Scenario = Scenario {
     run: tail_not_replicated,
 };
 
+/// The isolated node must have only one broker, even if another node is still tainted after an earlier isolation.
 const SPEC: &str = "  replicas: 3
   replication: {mode: Async}
   flush: {type: Async, interval: 200ms}
   storage: {size: 1Gi, whenDeleted: Delete}
+  scheduling: {antiAffinity: Required}
 ";
 /// How long after the isolation the last responses of the old leader may reach a client on a quiet machine.
 const LAST_RESPONSES: Duration = Duration::from_millis(300);

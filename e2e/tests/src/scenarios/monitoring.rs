@@ -47,13 +47,20 @@ fn run(world: &World) -> Result<()> {
     }
     let histories = traffic.finish_clean(100, &[])?;
     // The leader that has proposed a message counts it, so a message that outlives its leader is not counted.
-    let (counted, sent) = (sends_without_stall(&histories[0]), histories[0].sends.len());
+    let counted = sends_without_stall(&histories[0]);
     let total = r#"sum(mainstay_messages_in_total{topic="orders"})"#;
     prometheus.wait_answer(&format!("{total} >= {counted}"))?;
-    let surplus = prometheus.query(&format!("{total} > {sent}"))?;
-    ensure!(surplus.is_empty(), "{sent} messages were sent, but the brokers count {surplus:?}");
+    // The client library repeats a send that has timed out, so the topic may have more messages than the history.
+    let stored = stored_messages(&deployment, &options.topic)?;
+    let surplus = prometheus.query(&format!("{total} > {stored}"))?;
+    ensure!(surplus.is_empty(), "{stored} messages are stored, but the brokers count {surplus:?}");
     check_json_logs(&deployment)?;
     deployment.remove()
+}
+
+fn stored_messages(deployment: &Deployment<'_>, topic: &str) -> Result<u64> {
+    let queues: Value = deployment.mainstay(&["topic", "describe", topic, "--output", "json"])?.parse()?;
+    Ok(items(&queues).filter_map(|queue| queue["max_offset"].as_u64()).sum())
 }
 
 fn render_chart(world: &World) -> Result<Vec<Value>> {

@@ -88,14 +88,33 @@ fn damage_volume(deployment: &Deployment<'_>) -> Result<()> {
 
 /// The good copies stay, although the spec asks for the first broker alone.
 fn scale_down_to_damaged(deployment: &mut Deployment<'_>) -> Result<()> {
-    deployment.patch_spec(r#"{"replicas": 1, "replication": {"mode": "None"}}"#)?;
+    let alone = r#"{"replicas": 1, "replication": {"mode": "None"}}"#;
+    deployment.patch_spec(alone)?;
+    let mut known_leaderless = 0;
     wait_for("the reason of the delay", || {
-        let is_reported =
-            deployment.events()?.iter().any(|(_, note)| note.contains("the copy of orders-0-0 is needed"));
+        let mut events = deployment.events()?;
+        let is_reported = events.iter().any(|(_, note)| note.contains("the copy of orders-0-0 is needed"));
+        // Each request gets one event, with the reason of that moment. After a freeze, the reason is an election.
+        events.retain(|(reason, note)| reason == "ScalingDelayed" && note == "the group has no leader");
+        if !is_reported && events.len() > known_leaderless {
+            known_leaderless = events.len();
+            take_back_scale_down(deployment)?;
+            deployment.patch_spec(alone)?;
+        }
         Ok((!is_reported).then(|| "no event has it".into()))
     })?;
     ensure!(deployment.processes()?.len() == 3, "a pod with a good copy was deleted");
     Ok(())
+}
+
+/// Returns when the reconciler of the broker group has seen it.
+fn take_back_scale_down(deployment: &mut Deployment<'_>) -> Result<()> {
+    deployment.patch_spec(r#"{"replicas": 3, "replication": {"mode": "Sync"}}"#)?;
+    wait_for("the scale-down to be taken back", || {
+        let group = deployment.get("brokergroup/orders-0")?;
+        let is_observed = group["status"]["observedGeneration"] == group["metadata"]["generation"];
+        Ok((group["spec"]["replicas"] != 3 || !is_observed).then(|| group.to_string()))
+    })
 }
 
 /// The folder on this machine behind the volume of a pod in the local Kubernetes.

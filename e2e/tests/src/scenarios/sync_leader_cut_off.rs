@@ -21,10 +21,12 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
+/// The isolated node must have only one broker, even if another node is still tainted after an earlier isolation.
 const SPEC: &str = "  replicas: 3
   replication: {mode: Sync, minInSync: 2}
   flush: {type: Sync, timeout: 5s}
   storage: {size: 1Gi, whenDeleted: Delete}
+  scheduling: {antiAffinity: Required}
 ";
 const EVENT: &str = "sync leader cut off";
 /// The bound for the first acknowledgement. It includes the 6 s after which the other operator takes over.
