@@ -53,11 +53,11 @@ fn since(moment: Moment) -> Range<Moment> {
     moment..Moment(u64::MAX)
 }
 
-/// The language of a producer, or `consumer`. The main producer of a measurement is the Python client.
+/// The language of a producer, or `consumer`.
 pub(crate) fn client_name(history: &History) -> &str {
     let client = &history.client;
     match client.name.rsplit_once(&format!("-{}-", client.topic)).map_or("", |(_, role)| role) {
-        "producer" if timing::is_measured() => "python",
+        "producer" => "python",
         role => role.trim_end_matches("-producer"),
     }
 }

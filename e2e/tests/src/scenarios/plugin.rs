@@ -77,7 +77,7 @@ fn run(world: &World) -> Result<()> {
     let options = TrafficOptions {
         rate: Some(20),
         user: Some(deployment.administrator()?),
-        ..TrafficOptions::moderate()
+        ..TrafficOptions::default()
     };
     let mut traffic = Traffic::start(&deployment, &options)?;
     traffic.wait_acknowledged(20, LIMIT)?;

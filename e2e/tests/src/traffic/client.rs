@@ -64,7 +64,6 @@ impl Client {
         arguments: &[&str],
     ) -> Result<Self> {
         let world = deployment.world();
-        world.install_client(options.language)?;
         let name = format!("{}-{}-{role}", deployment.namespace(), options.topic);
         let history = world.results().join(format!("{name}.jsonl"));
         let log = world.results().join(format!("{name}.log"));

@@ -73,19 +73,14 @@ impl Default for TrafficOptions {
 }
 
 impl TrafficOptions {
-    /// For clients that run through a long scenario. Only a measurement has the CPUs for more messages, and for the
-    /// Python client, which needs several times the CPU time of the Go client.
+    /// For clients that run through a long scenario. Only a measurement has the CPUs for more.
     pub(crate) fn moderate() -> Self {
-        if timing::is_measured() {
-            Self::default()
-        } else {
-            Self { rate: Some(40), language: "go", ..Self::default() }
-        }
+        if timing::is_measured() { Self::default() } else { Self { rate: Some(40), ..Self::default() } }
     }
 
     /// Few messages, one at a time.
     pub(crate) fn light() -> Self {
-        Self { rate: Some(20), in_flight: 1, ..Self::moderate() }
+        Self { rate: Some(20), in_flight: 1, ..Self::default() }
     }
 }
 
@@ -128,6 +123,7 @@ impl Traffic {
         deployment: &Deployment<'_>,
         options: &TrafficOptions,
     ) -> Result<()> {
+        deployment.world().install_client(options.language)?;
         let role = format!("{}-producer", options.language);
         self.add(Client::producer(deployment, options, &deployment.endpoint(), &role, None)?)
     }
