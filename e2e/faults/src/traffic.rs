@@ -22,7 +22,7 @@ use crate::wait::{HANG_LIMIT, POLL_INTERVAL, eventually};
 pub(crate) const GROUP: &str = "billing";
 /// A consumer group that starts at the end and must receive all messages. The first group may have received messages
 /// that a fault then deleted.
-const AUDIT: &str = "audit";
+pub(crate) const AUDIT: &str = "audit";
 const RECEIVERS: usize = 4;
 const ALL: [usize; MEMBERS] = [0, 1, 2];
 /// If the brokers have no message for this time, the missing ones count as lost. It is longer than the visibility

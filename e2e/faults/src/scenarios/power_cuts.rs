@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::{Durability, Moment, Options, check_with, timing};
+use mainstay_checker::{Durability, History, Moment, Options, Outcome, Role, check_with, timing};
 use rand::Rng;
 
 use crate::broker::{FLUSH_INTERVAL, Flush, Mode};
@@ -12,7 +12,7 @@ use crate::client::produce::Load;
 use crate::disk::FsyncMode;
 use crate::group::{Disks, Group, MEMBERS};
 use crate::log::seconds;
-use crate::traffic::Traffic;
+use crate::traffic::{AUDIT, Traffic};
 use crate::world::World;
 
 /// With flush `Async`, messages that were acknowledged in this time before a power cut of all machines may be lost. It
@@ -133,6 +133,7 @@ pub(super) async fn flush_window(world: &mut World<'_>) -> Result<()> {
     traffic.acknowledge_more(50).await?;
     let all: Vec<usize> = (0..MEMBERS).collect();
     let unsynced = group.cut_power(&all, None).await?;
+    let cut = Moment::now();
     world.log.print(format!("power cut of all: {} unsynced pages lost", unsynced.lost));
     set_fsync(&group, FsyncMode::Works);
     group.start_stopped()?;
@@ -153,9 +154,27 @@ pub(super) async fn flush_window(world: &mut World<'_>) -> Result<()> {
     timing::record("power cut of all brokers", "age of the oldest lost message", oldest, WINDOW);
     // Apart from the lost messages there must be no violation: every offset has one message, and all consumer groups
     // see the same.
+    let quarantined = lost.into_iter().chain(unacknowledged_and_gone(&result.histories, cut)).collect();
     let options =
-        Options { durability: Durability::TailMayBeTruncated { quarantined: lost }, ..Options::default() };
+        Options { durability: Durability::TailMayBeTruncated { quarantined }, ..Options::default() };
     let report = check_with(&result.histories, &options);
     ensure!(report.passed(), "there are violations besides the lost messages:\n{report}");
     Ok(())
+}
+
+/// The ids of sends that a power cut has interrupted and dropped. A consumer may have received such a message before
+/// the cut, at an offset that another message has afterwards.
+fn unacknowledged_and_gone(histories: &[History], cut: Moment) -> Vec<String> {
+    let audits = histories
+        .iter()
+        .filter(|history| matches!(&history.client.role, Role::Consumer { group, .. } if group == AUDIT));
+    let kept: BTreeSet<&String> =
+        audits.flat_map(|audit| &audit.deliveries).filter_map(|delivery| delivery.id.as_ref()).collect();
+    histories
+        .iter()
+        .flat_map(|history| &history.sends)
+        .filter(|send| matches!(send.outcome, Outcome::Unknown(_)) && send.call.invoked < cut)
+        .filter(|send| !kept.contains(&send.id))
+        .map(|send| send.id.clone())
+        .collect()
 }
