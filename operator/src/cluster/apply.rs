@@ -82,7 +82,7 @@ pub async fn apply(
     default_image: &str,
     last: &mut LastApplied,
 ) -> Result<AppliedGroups, ApplyError> {
-    last.begin();
+    last.forget_if_old();
     for object in objects::supporting(plan, domain) {
         apply_object(client, &plan.identity, &object, last).await?;
     }

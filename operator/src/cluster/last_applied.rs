@@ -1,38 +1,49 @@
 //! Remembers what the operator has applied, so that it does not send the same objects again and again.
 //!
-//! A server-side apply costs the API server much more than a read, also when it changes nothing. During a rollout, the
-//! spec is applied every few seconds. Only the objects of the last two applications are kept.
+//! A server-side apply costs the API server more than a read, also when it changes nothing. During a rollout, the spec
+//! is applied every few seconds. Nothing is remembered for longer than [`MAX_AGE`].
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use kube::{ResourceExt, core::DynamicObject};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::resources::objects::Object;
 
+/// The same apply can have another result later, for example after an admission webhook was removed.
+pub const MAX_AGE: Duration = Duration::from_secs(50);
+
 /// The objects of one cluster that are known to be as the operator wants them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct LastApplied {
-    previous: HashSet<Outcome>,
-    current: HashSet<Outcome>,
+    outcomes: HashSet<Outcome>,
+    since: Instant,
 }
 
 /// What was applied, and the resource version that the object had afterwards.
 type Outcome = (Value, Option<String>);
 
+impl Default for LastApplied {
+    fn default() -> Self {
+        Self { outcomes: HashSet::new(), since: Instant::now() }
+    }
+}
+
 impl LastApplied {
-    /// Begins the next application of the spec.
-    pub(super) fn begin(&mut self) {
-        self.previous = std::mem::take(&mut self.current);
+    pub(super) fn forget_if_old(&mut self) {
+        if self.since.elapsed() >= MAX_AGE {
+            *self = Self::default();
+        }
     }
 
-    /// Whether the last application left `stored` as the result of `wanted`, and nobody has changed it since.
+    /// Whether `stored` is the result of applying `wanted`, and nobody has changed it since.
     pub(super) fn is_unchanged(&self, wanted: &Object, stored: &DynamicObject) -> bool {
-        self.previous.contains(&outcome(wanted, stored))
+        self.outcomes.contains(&outcome(wanted, stored))
     }
 
     pub(super) fn insert(&mut self, wanted: &Object, stored: &DynamicObject) {
-        self.current.insert(outcome(wanted, stored));
+        self.outcomes.insert(outcome(wanted, stored));
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use mainstay_operator::cluster::{
     apply::{AppliedGroups, ApplyError, apply},
-    last_applied::LastApplied,
+    last_applied::{LastApplied, MAX_AGE},
     resources::{Identity, Plan, read_spec},
 };
 use serde_json::{Value, json};
@@ -148,6 +148,8 @@ async fn only_changed_objects_are_applied_again() {
     service["spec"]["selector"]["mainstay.dev/cluster"] = json!("another");
     api.put(SERVICE, service);
     assert_eq!(written().await, [SERVICE]);
+    tokio::time::advance(MAX_AGE).await;
+    assert!(written().await.contains(&SET.to_owned()), "in the end, everything is applied again");
 }
 
 /// Its reconciler may hear of the deletion later than of the objects that `--cascade=orphan` has released.
