@@ -75,7 +75,7 @@ fn run(world: &World) -> Result<()> {
     let received = first_message(&mut plugin.command("message receive notes --group readers --raw"))?;
     ensure!(received.contains("hello"), "received: {received}");
     let options = TrafficOptions {
-        rate: Some(20),
+        rate: Some(10),
         user: Some(deployment.administrator()?),
         ..TrafficOptions::default()
     };

@@ -56,7 +56,7 @@ fn start_on_one_node<'w>(world: &'w World, scenario: &str, class: &str) -> Resul
 
 fn fill_volumes(world: &World) -> Result<()> {
     let deployment = start_on_one_node(world, VOLUME_FULL.name, SMALL_STORAGE_CLASS)?;
-    let options = TrafficOptions { rate: Some(50), ..TrafficOptions::default() };
+    let options = TrafficOptions::moderate();
     deployment.create_topic(&options.topic, 4)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
     traffic.wait_acknowledged(100, LIMIT)?;

@@ -34,7 +34,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
 fn run(world: &World) -> Result<()> {
     let mut deployment = Deployment::start(world, SCENARIO.name, SPEC)?;
-    let options = TrafficOptions { rate: Some(50), ..TrafficOptions::default() };
+    let options = TrafficOptions { rate: Some(20), ..TrafficOptions::default() };
     deployment.create_topic(&options.topic, 8)?;
     let mut traffic = Traffic::start(&deployment, &options)?;
     for language in LANGUAGES {

@@ -75,12 +75,12 @@ impl Default for TrafficOptions {
 impl TrafficOptions {
     /// For clients that run through a long scenario. Only a measurement has the CPUs for more.
     pub(crate) fn moderate() -> Self {
-        if timing::is_measured() { Self::default() } else { Self { rate: Some(40), ..Self::default() } }
+        if timing::is_measured() { Self::default() } else { Self { rate: Some(20), ..Self::default() } }
     }
 
-    /// Few messages, one at a time.
+    /// Few messages, one at a time. A measurement needs more of them to resolve short pauses.
     pub(crate) fn light() -> Self {
-        Self { rate: Some(20), in_flight: 1, ..Self::default() }
+        Self { rate: Some(if timing::is_measured() { 20 } else { 10 }), in_flight: 1, ..Self::default() }
     }
 }
 
