@@ -161,7 +161,11 @@ async fn a_forced_promotion_quarantines_what_the_old_leader_had_not_replicated()
     })
     .await;
     // The state is rolled back at once, but the log's writer moves the tail later.
-    until("the tail is in quarantine", async || group.handle(0).quarantined().pop()).await;
+    until("the old leader has persisted the new leader's batches", async || {
+        let view = group.status(0).await.consensus?;
+        (view.persisted == view.last.index).then_some(())
+    })
+    .await;
     let status = group.control(0).await.status(StatusRequest {}).await.unwrap().into_inner();
     let records: u64 = status.quarantined.iter().map(|file| file.records).sum();
     assert_eq!(records as usize, not_shipped, "{:?}", status.quarantined);
