@@ -7,12 +7,18 @@ on:
 permissions:
   contents: read
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: The tag names the version in Cargo.toml
+        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
   test:
     uses: ./.github/workflows/test.yaml
   nightly:
     uses: ./.github/workflows/nightly.yaml
   build:
-    needs: [test, nightly]
+    needs: [version, test, nightly]
     permissions: {contents: read, packages: write}
     strategy:
       matrix:
