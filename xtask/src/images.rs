@@ -56,8 +56,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 pub(crate) enum Profile {
     /// With all optimisations, as they ship.
     Release,
-    /// For tests and the demo: compiles in half the time.
+    /// For tests: compiles in half the time.
     Quick,
+    /// Without optimisations.
+    Demo,
 }
 
 impl Profile {
@@ -66,6 +68,7 @@ impl Profile {
         match self {
             Self::Release => "release",
             Self::Quick => "quick",
+            Self::Demo => "demo",
         }
     }
 
@@ -84,8 +87,8 @@ impl Profile {
             // Cargo would use this variable instead and ignore the flag above.
             .env_remove("CARGO_ENCODED_RUSTFLAGS");
         let packages = match self {
-            Self::Release => programs.to_vec(),
-            // The packages decide the features of the dependencies, which demo and tests share.
+            Self::Release | Self::Demo => programs.to_vec(),
+            // The packages decide the features of the dependencies, which the previous version shares with ours.
             Self::Quick => product().chain(TEST_PACKAGES).collect(),
         };
         cargo.args(packages.iter().flat_map(|package| ["--package", package]));
@@ -149,7 +152,7 @@ pub(crate) fn build() -> Result<Programs> {
 
 /// Builds only broker, operator and command line, for the demo.
 pub(crate) fn build_product() -> Result<Programs> {
-    build_packages(Profile::Quick, product())
+    build_packages(Profile::Demo, product())
 }
 
 /// Builds the broker and the program that runs it with official clients. They are not static, because not every
