@@ -56,10 +56,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 pub(crate) enum Profile {
     /// With all optimisations, as they ship.
     Release,
-    /// For tests: compiles in half the time.
+    /// For tests and the demo: compiles in half the time.
     Quick,
-    /// Without optimisations.
-    Demo,
 }
 
 impl Profile {
@@ -68,7 +66,6 @@ impl Profile {
         match self {
             Self::Release => "release",
             Self::Quick => "quick",
-            Self::Demo => "demo",
         }
     }
 
@@ -87,8 +84,8 @@ impl Profile {
             // Cargo would use this variable instead and ignore the flag above.
             .env_remove("CARGO_ENCODED_RUSTFLAGS");
         let packages = match self {
-            Self::Release | Self::Demo => programs.to_vec(),
-            // The packages decide the features of the dependencies, which the previous version shares with ours.
+            Self::Release => programs.to_vec(),
+            // The packages decide the features of the dependencies, which demo and tests share.
             Self::Quick => product().chain(TEST_PACKAGES).collect(),
         };
         cargo.args(packages.iter().flat_map(|package| ["--package", package]));
@@ -152,7 +149,7 @@ pub(crate) fn build() -> Result<Programs> {
 
 /// Builds only broker, operator and command line, for the demo.
 pub(crate) fn build_product() -> Result<Programs> {
-    build_packages(Profile::Demo, product())
+    build_packages(Profile::Quick, product())
 }
 
 /// Builds the broker and the program that runs it with official clients. They are not static, because not every
