@@ -84,10 +84,11 @@ impl Core {
         let integrity = LogIntegrity { caught_up: log.integrity.caught_up && !is_joining, ..log.integrity };
         let memberships = MembershipHistory::new(&log);
         let alone = memberships.current().members() == [config.node];
-        // The last remaining voter may still be bound by a lease that it gave to a leader which has since left the
-        // group.
-        let led_alone = alone && hard.voted_epoch.leader() == Some(config.node);
-        let free = led_alone || hard.voted_epoch == Epoch::ZERO || planted(Fault::IgnoreLeaseAfterRestart);
+        // A node that led its latest epoch has given no lease since. A vote for itself does not prove that it led: a
+        // forced promotion votes first and then waits for the old leader's lease.
+        let led =
+            hard.voted_epoch.leader() == Some(config.node) && (alone || log.last.epoch == hard.voted_epoch);
+        let free = led || hard.voted_epoch == Epoch::ZERO || planted(Fault::IgnoreLeaseAfterRestart);
         let lease_until = if free { now } else { now.plus(config.timing.lease) };
         let mut jitter = Jitter::new(config.seed ^ config.node.get());
         let election_at = if alone { now } else { now.plus(jitter.within(&config.timing.election)) };

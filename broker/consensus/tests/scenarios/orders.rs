@@ -175,3 +175,28 @@ fn a_restarted_member_keeps_the_lease_that_it_may_have_given() {
     let took = rig.pass_until(millis(3000), |rig| rig.leader() == Some(2));
     assert!(took >= millis(1000), "{took:?}");
 }
+
+#[test]
+fn a_restarted_leader_votes_as_soon_as_the_other_members_do() {
+    let (mut rig, leader) = Rig::with_leader(Mode::Async, 3);
+    rig.down.insert(leader);
+    rig.pass(millis(700));
+    rig.restart(leader);
+    rig.down.clear();
+    let expires = rig.now.plus(millis(3000));
+    rig.order(2, Order::Campaign { epoch: 2, expires }).unwrap();
+    let took = rig.pass_until(millis(3000), |rig| rig.leader() == Some(2));
+    assert!(took <= millis(450), "only the followers' leases were running: {took:?}");
+}
+
+#[test]
+fn a_member_that_restarts_during_its_promotion_keeps_the_lease_of_the_old_leader() {
+    let (mut rig, leader) = Rig::with_leader(Mode::Async, 2);
+    rig.down.insert(leader);
+    let expires = rig.now.plus(millis(3000));
+    rig.order(2, Order::Promote { epoch: 2, expires }).unwrap();
+    rig.restart(2);
+    rig.order(2, Order::Promote { epoch: 3, expires }).unwrap();
+    let took = rig.pass_until(millis(3000), |rig| rig.view(2).role == ElectionRole::Leader);
+    assert!(took >= millis(1000), "{took:?}");
+}

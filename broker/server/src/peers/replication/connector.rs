@@ -14,7 +14,7 @@ use mainstay_proto::replication::{HelloRequest, HelloResponse};
 use mainstay_record::{GroupId, NodeId};
 use mainstay_replica::{JoinStatus, KnownPeer};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -139,13 +139,13 @@ impl Connector {
     }
 
     async fn reconnect_forever(&self, member: &Member) {
-        let mut pause = MIN_BACKOFF;
+        let mut down_since = Instant::now();
         let mut last = String::new();
         loop {
             let mut identified = false;
             let ended = self.session(member, &mut identified).await;
             if identified {
-                pause = MIN_BACKOFF;
+                down_since = Instant::now();
             }
             if matches!(ended, Err(ConnectionError::Unauthenticated(_))) {
                 self.directory.credentials_refused(&member.name);
@@ -159,8 +159,8 @@ impl Connector {
                 tracing::info!(member = member.name, reason, "not connected to replica");
                 last = reason;
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_BACKOFF);
+            // The backoff adds at most a tenth to an outage, because an election may be waiting for this member.
+            sleep((down_since.elapsed() / 10).clamp(MIN_BACKOFF, MAX_BACKOFF)).await;
         }
     }
 
