@@ -4,10 +4,6 @@
 //! record that raises the feature level. The leader writes that record once every replica supports the rule, and the
 //! level is never lowered.
 
-use crate::classic::GroupChange;
-use crate::command::Command;
-use crate::types::names::TRACE_TOPIC;
-
 /// The newer rules that are in effect. Each level includes the rules of all lower levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct FeatureLevel(pub u32);
@@ -81,44 +77,5 @@ impl FeatureLevel {
     /// messages.
     pub(crate) const fn allows_unlisted_tags(self) -> bool {
         self.0 >= 1
-    }
-}
-
-impl Command {
-    /// Whether only replicas at [`FeatureLevel::CLASSIC`] can apply this command.
-    pub fn is_classic(&self) -> bool {
-        match self {
-            Self::Classic(..) => true,
-            Self::Publish(publish) => publish.classic.is_some(),
-            Self::CreateTopic(create) if create.name.retry_group().is_some() => true,
-            // Older replicas cannot decode this name, in whichever field it is.
-            other => {
-                let mut record = bytes::BytesMut::new();
-                other.encode(&mut record);
-                record.windows(TRACE_TOPIC.len()).any(|bytes| bytes == TRACE_TOPIC.as_bytes())
-            }
-        }
-    }
-
-    /// Whether only replicas at [`FeatureLevel::EDGES`] can apply this command.
-    pub const fn needs_edges(&self) -> bool {
-        matches!(
-            self,
-            Self::Resend(_) | Self::Classic(_, GroupChange::Resume { .. } | GroupChange::GiveUp { .. })
-        )
-    }
-
-    /// Replaces a command that replicas at this level do not support by the most similar one that they do.
-    #[must_use]
-    pub fn known_at(self, level: FeatureLevel) -> Self {
-        match self {
-            Self::AutoCreateGroup(create) if level < FeatureLevel::COPIES => Self::CreateGroup(create),
-            Self::GiveBack(change) if level < FeatureLevel::COPIES => Self::ChangeInvisible(change),
-            Self::ReleaseDue(mut release) if !level.releases_by_time_of_day() => {
-                release.time_of_day = None;
-                Self::ReleaseDue(release)
-            }
-            command => command,
-        }
     }
 }

@@ -5,7 +5,19 @@
 //! states.
 //!
 //! The log keeps the message bodies. The state only refers to their records.
+//!
+//! The files form layers. A file imports from its own layer and from earlier ones, and only a module and its children
+//! import each other. The folder of a subject can have files in several layers.
+//!
+//! 1. Values: `types`, `features`, `topics`, `users`, `message`, `metadata`, `classic`, a consumer group's settings
+//!    and filter results, and the helpers `tables` and `codec::fields`.
+//! 2. What the log says: `command`, `outcome`, and the rest of `codec`.
+//! 3. The parts of the state, which never name [`State`]: indexes, cursors, waiting messages, the history of offsets.
+//! 4. `state`, which holds the parts.
+//! 5. The rules and queries: files that add methods to `State`, such as `queues::publish`. `apply` chooses the rule.
+//! 6. `snapshot` and `trace`, which no rule uses.
 
+mod apply;
 pub mod classic;
 mod clock;
 mod codec;
@@ -13,6 +25,7 @@ mod command;
 mod consumers;
 mod features;
 mod memory;
+mod message;
 mod metadata;
 mod offsets;
 mod outcome;
@@ -23,6 +36,7 @@ mod scheduled;
 mod snapshot;
 pub mod sql;
 mod state;
+mod tables;
 mod topics;
 mod trace;
 mod types;
@@ -33,30 +47,27 @@ pub use clock::{ClockStep, LogClock};
 pub use codec::{DecodeError, MessageRecord};
 pub use command::{
     Ack, ChangeInvisible, Check, Command, CopyForward, CreateGroup, CreateTopic, DeadLetter, Decision,
-    DeleteGroup, DeleteTopic, Encoding, EndTransaction, Filter, MessageKind, MessageLocation, NoteChecks,
-    Publish, QueueSelection, RaiseFeatures, RaiseVersion, Recall, Receive, ReleaseDue, Resend, ResetGroup,
-    ResetTo, SetOffset, SyncMetadata, Trim,
+    DeleteGroup, DeleteTopic, EndTransaction, Filter, MessageLocation, NoteChecks, QueueSelection,
+    QueuedDeadLetter, RaiseFeatures, RaiseVersion, Recall, Receive, ReleaseDue, Resend, ResetGroup, ResetTo,
+    SetOffset, SyncMetadata, Trim,
 };
-pub use consumers::candidates::{Candidate, Candidates};
-pub use consumers::cursor::MAX_UNACKED;
 pub use consumers::filter_results::FilterResults;
-pub use consumers::group::{ConsumerGroup, DeliveryOrder, StartPosition};
+pub use consumers::group::{ConsumerGroup, DeliveryOrder, MAX_UNACKED, RESEND_GROUP, StartPosition};
 pub use consumers::lag::{Lag, Subscriber};
-pub use consumers::resend::{QueuedDeadLetter, RESEND_GROUP};
 pub use consumers::retry::{
     DEFAULT_MAX_ATTEMPTS, MAX_RETRY_DELAY_MS, MAX_RETRY_DELAYS, RetryPolicy, RetryPolicyError,
 };
+pub use consumers::subscription::Candidate;
 pub use features::FeatureLevel;
-pub use metadata::Metadata;
-pub use metadata::changes::MetadataChanges;
-pub use offsets::{OffsetBounds, Readers, Verdict};
+pub use message::{Encoding, Fingerprint, MessageKind, Publish};
+pub use metadata::{Metadata, MetadataChanges};
+pub use offsets::readers::{OffsetBounds, Readers, Verdict};
 pub use outcome::{
     AckError, Delivery, Ended, Outcome, PublishTarget, RecallError, Refusal, ResendError, TransactionError,
     Wake,
 };
-pub use query::QueueProgress;
-pub use queues::fingerprint::Fingerprint;
-pub use queues::publish::DEDUPLICATION_WINDOW_MS;
+pub use query::{Candidates, QueueProgress};
+pub use queues::deduplication::DEDUPLICATION_WINDOW_MS;
 pub use queues::tags::{MAX_TAG_BYTES, MAX_TAGS};
 pub use retention::copy_forward::KeptMessage;
 pub use retention::{RetainedSegment, Retention, trim_point};

@@ -4,9 +4,6 @@
 //! them. It does not depend on the capacity of hash tables, which differs between replicas. Tables that lose most of
 //! their entries must therefore shrink.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, Hash};
-
 use mainstay_record::Timestamp;
 
 use crate::consumers::subscription::Subscription;
@@ -29,23 +26,6 @@ const DELAYED_BYTES: usize = 90;
 const HALF_BYTES: usize = 420;
 /// The original record of a delayed or half message that was copied forward.
 const COPIED_BYTES: usize = 208;
-
-/// The bytes of a hash table with this number of entries. A table that has just doubled is 7/16 full.
-pub(crate) fn table_bytes<K, V, S>(table: &HashMap<K, V, S>) -> usize {
-    table.len() * (size_of::<(K, V)>() + 1) * 5 / 2
-}
-
-/// Gives back the memory of a hash table that has lost most of its entries.
-pub(crate) fn shrink_if_sparse<K: Eq + Hash, V, S: BuildHasher>(table: &mut HashMap<K, V, S>) {
-    if is_sparse(table.len(), table.capacity()) {
-        table.shrink_to_fit();
-    }
-}
-
-/// Whether a collection should shrink. One that has just grown or shrunk is not sparse, so it does not alternate.
-pub(crate) const fn is_sparse(len: usize, capacity: usize) -> bool {
-    capacity > 3 * len + 8
-}
 
 impl State {
     /// The estimated memory of the state, in bytes. The cost grows with the number of queues, chunks of 1024 messages,

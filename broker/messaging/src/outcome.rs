@@ -4,9 +4,7 @@ use mainstay_record::{RecordId, Timestamp};
 
 use crate::classic::TopicQueue;
 use crate::command::{Command, Decision};
-use crate::consumers::cursor::MAX_UNACKED;
-use crate::consumers::group::ConsumerGroup;
-use crate::consumers::resend::RESEND_GROUP;
+use crate::consumers::group::{ConsumerGroup, MAX_UNACKED, RESEND_GROUP};
 use crate::topics::{Topic, TopicKind};
 use crate::types::names::{GroupName, TopicName};
 use crate::types::pending_id::{PendingId, RecallHandle, TransactionId};

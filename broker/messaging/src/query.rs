@@ -5,10 +5,12 @@ use std::ops::Range;
 use mainstay_record::{RecordId, Timestamp};
 
 use crate::command::{Filter, QueueSelection, Receive};
-use crate::consumers::cursor::{Cursor, LOOK_AHEAD, MAX_UNACKED};
-use crate::consumers::group::{ConsumerGroup, GroupState};
+use crate::consumers::cursor::Cursor;
+use crate::consumers::delivery::LOOK_AHEAD;
+use crate::consumers::group::{ConsumerGroup, MAX_UNACKED};
+use crate::consumers::subscription::{Candidate, QueueOrder, Subscription};
 use crate::metadata::Metadata;
-use crate::state::{State, TopicState};
+use crate::state::{GroupState, State, TopicState};
 use crate::topics::Topic;
 use crate::types::names::TopicName;
 use crate::types::{QueueId, QueueOffset, Revision};
@@ -25,6 +27,14 @@ pub struct QueueProgress {
     pub in_flight: u64,
     /// New messages, and messages that wait for others of their message group. A filter may still skip some of them.
     pub lag: u64,
+}
+
+/// The next messages for a receive, in the order in which it would examine them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidates {
+    /// The revision of the topic.
+    pub topic: Revision,
+    pub messages: Vec<Candidate>,
 }
 
 impl State {
@@ -84,8 +94,7 @@ impl State {
 
     /// Whether the consumer group has received from the topic or was reset on it.
     pub fn has_read(&self, group: &str, topic: &str) -> bool {
-        self.view(group, topic)
-            .is_some_and(|view| view.topic.subscriptions.contains_key(&view.group.group.revision))
+        self.view(group, topic).is_some_and(|view| view.subscription().is_some())
     }
 
     /// The consumer group's progress in every queue that the topic has in this broker group, even before its first
@@ -151,12 +160,30 @@ impl State {
         found
     }
 
+    /// Up to `max` messages that `receive` would examine at `now`, regardless of its filter. Empty if there are none,
+    /// or if the topic or consumer group does not exist. The leader evaluates a filter on properties for them.
+    pub fn candidates(&self, receive: &Receive, now: Timestamp, max: usize) -> Candidates {
+        let none = Candidates { topic: Revision(0), messages: Vec::new() };
+        let Some(group) = self.groups.get(&receive.group) else { return none };
+        let Some(topic) = self.topics.get(&receive.topic) else { return none };
+        let fresh;
+        let subscription = match topic.subscriptions.get(&group.group.revision) {
+            Some(subscription) => subscription,
+            None => {
+                fresh = Subscription::new(group.group.order, &topic.queues, |index| group.start(index));
+                &fresh
+            }
+        };
+        let queue_order = QueueOrder::of(topic.topic.kind);
+        let messages = subscription.candidates(&topic.queues, &receive.queues, queue_order, now, max);
+        Candidates { topic: topic.topic.revision, messages }
+    }
+
     /// The number of queues that deliver no new messages to the consumer group, because too many messages are
     /// unacknowledged.
     pub fn blocked_queues(&self, group: &str, topic: &str) -> usize {
         let Some(view) = self.view(group, topic) else { return 0 };
-        let subscription = view.topic.subscriptions.get(&view.group.group.revision);
-        let cursors = subscription.map_or(&[][..], |subscription| subscription.cursors());
+        let cursors = view.subscription().map_or(&[][..], |subscription| subscription.cursors());
         cursors.iter().filter(|cursor| cursor.unacked() >= MAX_UNACKED).count()
     }
 
@@ -173,15 +200,10 @@ impl State {
             QueueSelection::All => true,
             QueueSelection::Only(queues) => queues.contains(&QueueId(queue)),
         };
-        (0..).zip(&view.topic.queues).filter(|(queue, _)| is_selected(*queue)).fold(
-            0,
-            |found, (queue, index)| {
-                found
-                    + view
-                        .cursor(queue)
-                        .map_or(0, |cursor| cursor.due_offsets(index, now, most - found).len())
-            },
-        )
+        let selected = (0..).zip(&view.topic.queues).filter(|(queue, _)| is_selected(*queue));
+        selected.fold(0, |found, (queue, index)| {
+            found + view.cursor(queue).map_or(0, |cursor| cursor.due_offsets(index, now, most - found).len())
+        })
     }
 
     /// Whether the tag table lacks some tags of the topic. The leader then has to read messages to filter them by tag.
@@ -212,14 +234,12 @@ impl State {
     pub fn repeats(&self, receive: &Receive, now: Timestamp) -> bool {
         let Some(hash) = receive.attempt_hash(self.features) else { return false };
         let Some(view) = self.view(receive.group.as_str(), receive.topic.as_str()) else { return false };
-        let subscription = view.topic.subscriptions.get(&view.group.group.revision);
-        subscription.is_some_and(|subscription| subscription.holds(hash, now))
+        view.subscription().is_some_and(|subscription| subscription.holds(hash, now))
     }
 
     /// When the next visibility timeout ends after `now`.
     pub fn next_due(&self, group: &str, topic: &str, now: Timestamp) -> Option<Timestamp> {
-        let view = self.view(group, topic)?;
-        view.topic.subscriptions.get(&view.group.group.revision)?.next_due(now)
+        self.view(group, topic)?.subscription()?.next_due(now)
     }
 
     fn view<'a>(&'a self, group: &str, topic: &str) -> Option<View<'a>> {
@@ -234,7 +254,11 @@ struct View<'a> {
 
 impl View<'_> {
     /// `None` before the first receive of the consumer group.
+    fn subscription(&self) -> Option<&Subscription> {
+        self.topic.subscriptions.get(&self.group.group.revision)
+    }
+
     fn cursor(&self, queue: u32) -> Option<&Cursor> {
-        self.topic.subscriptions.get(&self.group.group.revision)?.cursor(queue)
+        self.subscription()?.cursor(queue)
     }
 }

@@ -1,4 +1,4 @@
-//! The state of one broker group, and the dispatch of commands.
+//! The state of one broker group.
 //!
 //! The state depends only on the log: times are record timestamps, and ids follow from the order of records. Maps may
 //! be iterated only where their order has no effect.
@@ -6,25 +6,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mainstay_record::{GroupId, RecordId, Timestamp};
 
 use crate::classic::ClassicGroup;
-use crate::codec::{self, DecodeError};
-use crate::command::{Command, Trim};
-use crate::consumers::commands::Attempt;
-use crate::consumers::group::GroupState;
+use crate::consumers::group::{ConsumerGroup, StartPosition};
 use crate::consumers::subscription::Subscription;
 use crate::features::FeatureLevel;
 use crate::offsets::OffsetHistory;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::Refusal;
+use crate::queues::deduplication::{DEDUPLICATION_LIMITS, DeduplicationKey, StoredTarget};
 use crate::queues::index::QueueIndex;
-use crate::queues::publish::{DEDUPLICATION_LIMITS, DeduplicationKey, StoredTarget};
 use crate::queues::tags::TagTable;
-use crate::retention::copy_forward::CopiedMessages;
+use crate::scheduled::copies::CopiedMessages;
 use crate::scheduled::delayed::DelayedMessages;
-use crate::scheduled::half_messages::HalfMessages;
-use crate::scheduled::transactions::{ENDED_LIMITS, TransactionEnd};
+use crate::scheduled::half_messages::{ENDED_LIMITS, HalfMessages, TransactionEnd};
 use crate::topics::Topic;
 use crate::types::names::{GroupName, TopicName};
 use crate::types::pending_id::PendingId;
@@ -40,6 +35,40 @@ pub(crate) struct TopicState {
     pub(crate) tags: TagTable,
     /// By revision of the consumer group. A group's first receive creates its subscription.
     pub(crate) subscriptions: foldhash::HashMap<Revision, Subscription>,
+}
+
+/// A consumer group in the state of one broker group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct GroupState {
+    pub(crate) group: ConsumerGroup,
+    pub(crate) created: CreatedAt,
+    /// The broker created the group when a consumer first used it, and no client has created it explicitly since. Only
+    /// the metadata group sets this.
+    pub(crate) auto_created: bool,
+}
+
+/// When a consumer group was created. The metadata group knows the exact record. The logs of other broker groups do not
+/// contain that record, so they use its timestamp.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CreatedAt {
+    Record(RecordId),
+    Time(Timestamp),
+}
+
+impl GroupState {
+    /// A consumer group that was created in the metadata group, as another broker group stores it.
+    pub(crate) fn synced(group: &ConsumerGroup) -> Self {
+        Self { group: group.clone(), created: CreatedAt::Time(group.created_at), auto_created: false }
+    }
+
+    /// The first offset that the group receives from a queue it has never read.
+    pub(crate) fn start(&self, index: &QueueIndex) -> u64 {
+        match (self.group.start, self.created) {
+            (StartPosition::Earliest, _) => index.start(),
+            (StartPosition::Latest, CreatedAt::Record(record)) => index.first_after(record),
+            (StartPosition::Latest, CreatedAt::Time(time)) => index.first_stored_since(time),
+        }
+    }
 }
 
 /// The state of one broker group, without message bodies.
@@ -90,78 +119,9 @@ impl State {
         }
     }
 
-    /// Applies the command of `record`. `now` is the timestamp of its batch.
-    pub fn apply(&mut self, record: RecordId, now: Timestamp, command: &Command) -> Outcome {
-        let outcome = match command {
-            Command::CreateTopic(create) => self.create_topic(create),
-            Command::DeleteTopic(delete) => self.delete_topic(&delete.name),
-            Command::CreateGroup(create) => self.create_group(record, now, create, false),
-            Command::AutoCreateGroup(create) => self.create_group(record, now, create, true),
-            Command::DeleteGroup(delete) => self.delete_group(delete),
-            Command::CreateUser(create) => self.create_user(create),
-            Command::ChangeUser(change) => self.change_user(change),
-            Command::DeleteUser(delete) => self.delete_user(&delete.name),
-            Command::ResetGroup(reset) => self.reset_group(reset),
-            Command::Publish(publish) => self.publish(record, now, &publish.into()),
-            Command::Receive(receive) => self.receive(record, now, receive),
-            Command::Ack(ack) => self.ack(now, ack),
-            Command::ChangeInvisible(change) => self.change_invisible(record, now, change, Attempt::Counted),
-            Command::GiveBack(change) => self.change_invisible(record, now, change, Attempt::NotCounted),
-            Command::DeadLetter(dead) => self.dead_letter(record, now, dead),
-            Command::Resend(resend) => self.resend(record, now, resend),
-            Command::SetOffset(set) => {
-                self.set_offset(set).inspect(|_| self.guard_reset(&set.group, &set.topic, Some(set.queue)))
-            }
-            Command::EndTransaction(end) => self.end_transaction(record, now, end),
-            Command::NoteChecks(note) => self.note_checks(now, note),
-            Command::Classic(group, change) => self.change_classic_group(record, now, group, change),
-            Command::Recall(recall) => self.recall(recall),
-            Command::ReleaseDue(release) => Ok(self.release_due(record, now, release)),
-            Command::SyncMetadata(sync) => self.sync_metadata(&sync.metadata),
-            Command::ChangeMetadata(changes) => self.change_metadata(changes),
-            Command::RaiseVersion(raise) => {
-                self.add_seam(record, now);
-                self.raise_version(*raise)
-            }
-            Command::RaiseFeatures(raise) => Ok(self.raise_features(raise.to)),
-            Command::Trim(trim) => {
-                if *trim == Trim::EXPIRED_IDS {
-                    self.forget_expired_ids(now);
-                }
-                Ok(self.trim(trim.through))
-            }
-            Command::TrimConsumed(trim) => Ok(self.trim_consumed(trim.through)),
-            Command::CopyForward(copy) => Ok(self.copy_forward(record, copy)),
-        };
-        outcome.unwrap_or_else(Outcome::Refused)
-    }
-
     /// The current feature level.
     pub const fn features(&self) -> FeatureLevel {
         self.features
-    }
-
-    fn raise_features(&mut self, to: FeatureLevel) -> Outcome {
-        let raised = to > self.features;
-        self.features = self.features.max(to);
-        Outcome::FeaturesRaised { raised }
-    }
-
-    /// Applies an encoded record. This is cheaper than [`Command::decode`] and [`Self::apply`], because it reads only
-    /// those parts of a message that the state needs.
-    ///
-    /// # Errors
-    /// When this version does not support the command. The state is then unchanged, and no later record may be applied.
-    pub fn apply_encoded(
-        &mut self,
-        record: RecordId,
-        now: Timestamp,
-        bytes: &Bytes,
-    ) -> Result<Outcome, DecodeError> {
-        match codec::publish_header(bytes)? {
-            Some(header) => Ok(self.publish(record, now, &header).unwrap_or_else(Outcome::Refused)),
-            None => Ok(self.apply(record, now, &Command::decode(bytes)?)),
-        }
     }
 }
 

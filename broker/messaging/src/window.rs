@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use mainstay_record::Timestamp;
 
-use crate::memory::{shrink_if_sparse, table_bytes};
+use crate::tables::{shrink_if_sparse, table_bytes};
 
 /// Entries per part.
 const PART_ENTRIES: usize = 1024;

@@ -3,7 +3,10 @@
 use bytes::{BufMut, BytesMut};
 use mainstay_record::Timestamp;
 
-use super::{ClassicGroup, Expression, GroupChange, Member, MessageModel, RequestMode, Selector, TopicQueue};
+use super::{
+    ClassicGroup, Expression, GroupChange, Member, MessageModel, OVERHEAD, RequestMode, Selector, TopicQueue,
+    member_length,
+};
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
 use crate::{QueueId, QueueOffset};
 
@@ -15,9 +18,6 @@ const COMMIT: u8 = 5;
 const SET_MODE: u8 = 6;
 const RESUME: u8 = 7;
 const GIVE_UP: u8 = 8;
-
-/// Maximum bytes of the numbers and lengths of one list entry.
-const OVERHEAD: usize = 32;
 
 pub(crate) fn put_change(change: &GroupChange, out: &mut BytesMut) {
     match change {
@@ -79,14 +79,6 @@ pub(crate) fn change_length(change: &GroupChange) -> usize {
             | GroupChange::GiveUp { queue: TopicQueue { topic, .. }, .. }
             | GroupChange::SetMode { topic, .. } => topic.as_str().len(),
         }
-}
-
-pub(super) fn member_length(client: &str, member: &Member) -> usize {
-    let subscriptions = member
-        .subscriptions
-        .iter()
-        .map(|(topic, selector)| OVERHEAD + topic.as_str().len() + selector.expression.text().len());
-    OVERHEAD + client.len() + member.description.len() + subscriptions.sum::<usize>()
 }
 
 pub(crate) fn put_group(group: &ClassicGroup, out: &mut BytesMut) {

@@ -3,24 +3,26 @@
 //! Their consumers divide the queues among themselves, read by offset, and send failed messages back. Members, queue
 //! locks and offsets are in the log, so a new leader answers exactly as the old one did.
 //!
-//! - `group`: what is known about the classic consumers of a consumer group, and the commands that change it.
+//! - `group`: what is known about the classic consumers of a consumer group. `commands` changes it.
 //! - `pull`: reading a queue by offset.
 //! - `retry`: where a failed message goes.
 
 pub(crate) mod codec;
+mod commands;
 mod group;
 mod pull;
 mod retry;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use mainstay_record::{LogIndex, RecordId};
+use mainstay_record::{LogIndex, RecordId, Timestamp};
 
 pub(crate) use self::group::MAX_GROUP_BYTES;
 pub use self::group::{ClassicGroup, LOCK_MS, MAX_CLIENT_BYTES};
-pub use self::pull::{Pulled, QueuedMessage};
 pub use self::retry::{RETRY_TOPIC, Retry, delay_of_level};
-use crate::{GroupName, QueueId, QueueOffset, TopicName};
+pub use crate::message::ClassicFields;
+use crate::{QueueId, QueueOffset, TopicName};
 
 /// A batch has fewer records than this many bits can count.
 const SLOT_BITS: u32 = 22;
@@ -33,15 +35,6 @@ pub const fn log_offset(record: RecordId) -> u64 {
 /// The inverse of [`log_offset`].
 pub const fn record_at(log_offset: u64) -> RecordId {
     RecordId { index: LogIndex(log_offset >> SLOT_BITS), slot: (log_offset % (1 << SLOT_BITS)) as u32 }
-}
-
-/// The fields that only messages of classic producers have.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ClassicFields {
-    /// A number that only the application uses.
-    pub flag: i32,
-    /// How often consumers have sent the message back.
-    pub reconsume_times: u32,
 }
 
 /// A change by the classic consumers of one consumer group.
@@ -83,12 +76,6 @@ pub enum GroupChange {
         topic: TopicName,
         mode: RequestMode,
     },
-}
-
-impl GroupChange {
-    pub fn of(self, group: &GroupName) -> crate::Command {
-        crate::Command::Classic(group.clone(), self)
-    }
 }
 
 /// A queue in this broker group.
@@ -143,4 +130,35 @@ impl Expression {
         let (Self::Tags(text) | Self::Sql(text)) = self;
         text
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueuedMessage {
+    pub offset: QueueOffset,
+    /// The record that holds the body.
+    pub record: RecordId,
+    /// When the message was added to the queue.
+    pub stored_at: Timestamp,
+}
+
+/// The result of [`crate::State::pull`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pulled {
+    /// The offsets that the queue has.
+    pub range: Range<QueueOffset>,
+    /// Includes all messages with an unlisted tag.
+    pub messages: Vec<QueuedMessage>,
+    /// The offset after the last message that was looked at. For a pull outside of the queue, its nearer end.
+    pub next: QueueOffset,
+}
+
+/// Maximum bytes of the numbers and lengths of one encoded list entry.
+const OVERHEAD: usize = 32;
+
+fn member_length(client: &str, member: &Member) -> usize {
+    let subscriptions = member
+        .subscriptions
+        .iter()
+        .map(|(topic, selector)| OVERHEAD + topic.as_str().len() + selector.expression.text().len());
+    OVERHEAD + client.len() + member.description.len() + subscriptions.sum::<usize>()
 }

@@ -1,36 +1,14 @@
 //! Reads queues by offset. Nothing here changes the state.
 
-use std::ops::Range;
-
 use mainstay_record::{RecordId, Timestamp};
 
-use super::TopicQueue;
+use super::{Pulled, QueuedMessage, TopicQueue};
 use crate::consumers::cursor::Cursor;
 use crate::queues::index::QueueIndex;
 use crate::{Filter, GroupName, QueueOffset, ReceiptHandle, State, TopicName};
 
 /// One pull looks at no more messages, because the replica waits for it.
 const MAX_SCANNED: u64 = 4096;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QueuedMessage {
-    pub offset: QueueOffset,
-    /// The record that holds the body.
-    pub record: RecordId,
-    /// When the message was added to the queue.
-    pub stored_at: Timestamp,
-}
-
-/// The result of [`State::pull`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pulled {
-    /// The offsets that the queue has.
-    pub range: Range<QueueOffset>,
-    /// Includes all messages with an unlisted tag.
-    pub messages: Vec<QueuedMessage>,
-    /// The offset after the last message that was looked at. For a pull outside of the queue, its nearer end.
-    pub next: QueueOffset,
-}
 
 impl State {
     /// Up to `max` messages from offset `from` that may match the filter. `None` if the queue does not exist.
@@ -46,11 +24,8 @@ impl State {
             && let Some(message) = index.get(next.0)
         {
             if tags.may_match(message.tag) {
-                messages.push(QueuedMessage {
-                    offset: next,
-                    record: message.body,
-                    stored_at: message.stored_at,
-                });
+                let (record, stored_at) = (message.body, message.stored_at);
+                messages.push(QueuedMessage { offset: next, record, stored_at });
             }
             next.0 += 1;
         }

@@ -3,8 +3,8 @@
 
 use mainstay_record::Timestamp;
 
-use super::ClassicFields;
-use crate::{GroupName, MessageKind, Publish, QueueId, TopicName};
+use crate::message::{ClassicFields, MessageKind, Publish};
+use crate::{GroupName, QueueId, TopicName};
 
 /// RocketMQ's `messageDelayLevel`, in seconds.
 const DELAY_LEVELS: [u64; 18] =

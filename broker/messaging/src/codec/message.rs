@@ -5,11 +5,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
 use super::metadata::{topic_kind, topic_kind_code};
-use crate::classic::ClassicFields;
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
-use crate::command::{CopyForward, Encoding, MessageKind, MessageLocation, Publish, Resend};
-use crate::consumers::resend::QueuedDeadLetter;
-use crate::queues::fingerprint::Fingerprint;
+use crate::command::{CopyForward, MessageLocation, QueuedDeadLetter, Resend};
+use crate::message::{ClassicFields, Encoding, Fingerprint, MessageKind, Publish};
 use crate::topics::TopicKind;
 use crate::types::names::GroupName;
 use crate::types::{QueueId, QueueOffset, Revision};

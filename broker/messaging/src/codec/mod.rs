@@ -20,6 +20,7 @@ use crate::command::{
     SyncMetadata, Trim,
 };
 use crate::features::FeatureLevel;
+use crate::types::names::TRACE_TOPIC;
 use crate::users::{self, DeleteUser, Rights};
 
 pub use self::fields::DecodeError;
@@ -200,6 +201,21 @@ impl Command {
         };
         input.finish()?;
         Ok(command)
+    }
+
+    /// Whether only replicas at [`FeatureLevel::CLASSIC`] can apply this command.
+    pub fn is_classic(&self) -> bool {
+        match self {
+            Self::Classic(..) => true,
+            Self::Publish(publish) => publish.classic.is_some(),
+            Self::CreateTopic(create) if create.name.retry_group().is_some() => true,
+            // Older replicas cannot decode this name, in whichever field it is.
+            other => {
+                let mut record = BytesMut::new();
+                other.encode(&mut record);
+                record.windows(TRACE_TOPIC.len()).any(|bytes| bytes == TRACE_TOPIC.as_bytes())
+            }
+        }
     }
 
     /// Maximum length of the encoded command in bytes, to reserve memory.

@@ -8,11 +8,13 @@ use mainstay_record::{GroupId, RecordId, Timestamp};
 use crate::command::{
     Ack, ChangeInvisible, DeadLetter, Filter, QueueSelection, Receive, ResetGroup, ResetTo, SetOffset,
 };
-use crate::consumers::cursor::{Cursor, LeaseChange, ReceiveContext, SettleMode, valid_lease};
+use crate::consumers::cursor::{Cursor, SettleMode};
+use crate::consumers::delivery::{Lease, ReceiveContext, valid_lease};
 use crate::consumers::group::ConsumerGroup;
 use crate::consumers::subscription::{QueueOrder, Subscription};
 use crate::outcome::{AckError, Outcome, Refusal};
-use crate::queues::index::{Indexed, QueueIndex};
+use crate::queues::chunk::Indexed;
+use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagId;
 use crate::state::{State, TopicState, find_group, find_topic_mut, unknown_queue};
 use crate::types::names::{GroupName, TopicName};
@@ -96,8 +98,7 @@ impl State {
             let otherwise = if unlisted { TagId::UNLISTED } else { TagId::NONE };
             let tag = tag.and_then(|tag| dead_letter_queue.tags.intern(&tag)).unwrap_or(otherwise);
             let Some(index) = dead_letter_queue.queues.first_mut() else { return };
-            let message =
-                Indexed { record, stored_at: now, tag, message_group: None, audience: None, ..*message };
+            let message = Indexed { body: message.body, ..Indexed::new(record, now, tag) };
             index.push(message, &mut dead_letter_queue.tags);
             if planted(Fault::DeadLetterTwice) {
                 index.push(message, &mut dead_letter_queue.tags);
@@ -136,7 +137,7 @@ impl State {
             if change.at_least_retry_delay {
                 invisible_ms = invisible_ms.max(retry.delay(lease.attempt).as_millis() as u64);
             }
-            let changed = LeaseChange { token, expires_at: now.plus_millis(invisible_ms) };
+            let changed = Lease { token, expires_at: now.plus_millis(invisible_ms), ..lease };
             cursor.change(index, handle.offset.0, lease, changed);
             Ok(ReceiptHandle { token, ..*handle })
         });

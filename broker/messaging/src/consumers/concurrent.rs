@@ -10,7 +10,8 @@ use std::sync::Arc;
 use mainstay_planted::{Fault, planted};
 use mainstay_record::Timestamp;
 
-use crate::consumers::cursor::{LOOK_AHEAD, Lease, Leases, MAX_UNACKED, QueueReceive, is_due};
+use crate::consumers::delivery::{LOOK_AHEAD, Lease, Leases, QueueReceive, is_due};
+use crate::consumers::group::MAX_UNACKED;
 use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagMatch;
 

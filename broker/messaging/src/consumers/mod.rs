@@ -1,9 +1,9 @@
 //! Consumer groups, and everything that they do: receive messages, acknowledge them, or fail to process them.
 
-pub(crate) mod candidates;
 pub(crate) mod commands;
 pub(crate) mod concurrent;
 pub(crate) mod cursor;
+pub(crate) mod delivery;
 pub(crate) mod fifo;
 pub(crate) mod filter_results;
 pub(crate) mod group;

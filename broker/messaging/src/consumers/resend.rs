@@ -9,29 +9,22 @@
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{RecordId, Timestamp};
 
-use crate::classic::{ClassicFields, Pulled, TopicQueue};
-use crate::command::{Filter, MessageKind, Publish, Resend};
-use crate::consumers::cursor::{Cursor, Lease};
+use crate::classic::{Pulled, TopicQueue};
+use crate::command::{Filter, QueuedDeadLetter, Resend};
+use crate::consumers::cursor::Cursor;
+use crate::consumers::delivery::Lease;
+use crate::consumers::group::RESEND_GROUP;
 use crate::consumers::subscription::Subscription;
+use crate::message::{ClassicFields, MessageKind, Publish};
 use crate::outcome::{Outcome, Refusal, ResendError};
-use crate::queues::index::{Indexed, QueueIndex};
+use crate::queues::chunk::Indexed;
+use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagId;
 use crate::state::{State, TopicState, find_group, find_topic_mut, unknown_queue};
 use crate::types::QueueOffset;
 use crate::types::message_group::MessageGroup;
 use crate::types::names::{GroupName, TopicName};
 use crate::types::receipt_handle::DeliveryToken;
-
-/// The consumer group that has consumed the resent dead letters.
-pub const RESEND_GROUP: &str = "mainstay-dlq-resend";
-
-/// A message in a dead-letter queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QueuedDeadLetter {
-    pub offset: QueueOffset,
-    /// The record that holds the message.
-    pub record: RecordId,
-}
 
 impl Resend {
     /// Resends a dead letter of `group` under a new id. `stored` is the message in its record.

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use mainstay_record::Timestamp;
+use mainstay_record::{RecordId, Timestamp};
 
 use crate::command::{QueueSelection, Receive};
-use crate::consumers::candidates::Candidate;
-use crate::consumers::cursor::{Cursor, QueueReceive, ReceiveContext, Received, is_due};
+use crate::consumers::cursor::Cursor;
+use crate::consumers::delivery::{QueueReceive, ReceiveContext, Received, is_due};
 use crate::consumers::group::DeliveryOrder;
 use crate::features::FeatureLevel;
 use crate::queues::index::QueueIndex;
@@ -43,6 +43,15 @@ impl QueueOrder {
             _ => Self::RoundRobin,
         }
     }
+}
+
+/// A message that a receive would examine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Candidate {
+    pub queue: QueueId,
+    pub offset: QueueOffset,
+    /// The record that holds the message. `None` if it was deleted, so that the receive can only settle it.
+    pub record: Option<RecordId>,
 }
 
 /// The part of a receive that reads one queue.

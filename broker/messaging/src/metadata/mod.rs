@@ -1,28 +1,21 @@
 //! The metadata: all topics, consumer groups and users.
 //!
-//! Commands change it in the metadata group only. The other broker groups take over its versions, as a whole
-//! ([`State::sync_metadata`]) or as changes ([`changes`]).
+//! Commands change it in the metadata group only. The other broker groups take over its versions, as a whole or as
+//! [`MetadataChanges`], which need only a small record.
 //!
 //! Invariant: every change gets a higher version, and no version is ever used for two changes. A forced
 //! promotion may lose the latest changes, so each new epoch starts above all versions of earlier epochs.
 
-pub(crate) mod changes;
+mod commands;
+mod sync;
 
 use std::collections::BTreeSet;
 
-use mainstay_record::GroupId;
-
-use crate::command::RaiseVersion;
-use crate::consumers::group::{ConsumerGroup, CreatedAt, GroupState};
-use crate::outcome::{Outcome, Refusal};
-use crate::state::State;
+use crate::consumers::group::ConsumerGroup;
 use crate::topics::Topic;
 use crate::types::Revision;
 use crate::types::names::{GroupName, TopicName};
-use crate::users::User;
-
-/// With several broker groups, a version has the epoch in its upper bits and counts changes in these lower bits.
-const EPOCH_SHIFT: u32 = 32;
+use crate::users::{User, UserName};
 
 /// All topics, consumer groups and users at one version, each sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -56,73 +49,43 @@ impl Metadata {
     }
 }
 
-impl State {
-    pub(crate) fn sync_metadata(&mut self, metadata: &Metadata) -> Result<Outcome, Refusal> {
-        if self.broker_group == GroupId::METADATA {
-            return Err(Refusal::IsMetadataGroup);
-        }
-        if metadata.version <= self.version || !metadata.has_unique_revisions() {
-            return Ok(Outcome::Synced { applied: false });
-        }
-        self.sync_topics(&metadata.topics);
-        self.sync_groups(&metadata.groups);
-        self.sync_users(&metadata.users);
-        self.version = metadata.version;
-        Ok(Outcome::Synced { applied: true })
-    }
+/// The changes from one version of the metadata to a later one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MetadataChanges {
+    /// The version to which the changes apply.
+    pub from: Revision,
+    pub deleted_topics: Vec<TopicName>,
+    pub deleted_groups: Vec<GroupName>,
+    pub deleted_users: Vec<UserName>,
+    /// Topics, consumer groups and users that are new or different in the new version.
+    pub new: Metadata,
+}
 
-    fn sync_topics(&mut self, topics: &[Topic]) {
-        let kept: foldhash::HashMap<&TopicName, &Topic> =
-            topics.iter().map(|topic| (&topic.name, topic)).collect();
-        let deleted = self.topics.iter().filter(|(name, state)| kept.get(name) != Some(&&state.topic));
-        let deleted: Vec<TopicName> = deleted.map(|(name, _)| name.clone()).collect();
-        for name in deleted {
-            self.remove_topic(&name);
+impl MetadataChanges {
+    pub fn between(old: &Metadata, new: &Metadata) -> Self {
+        let deleted_topics = old.topics.iter().map(|topic| &topic.name);
+        let deleted_groups = old.groups.iter().map(|group| &group.name);
+        let deleted_users = old.users.iter().map(|user| &user.name);
+        let new_topics = new.topics.iter().filter(|topic| old.topic(topic.name.as_str()) != Some(topic));
+        let new_groups = new.groups.iter().filter(|group| old.group(group.name.as_str()) != Some(group));
+        let new_users = new.users.iter().filter(|user| old.user(user.name.as_str()) != Some(user));
+        Self {
+            from: old.version,
+            deleted_topics: deleted_topics
+                .filter(|name| new.topic(name.as_str()).is_none())
+                .cloned()
+                .collect(),
+            deleted_groups: deleted_groups
+                .filter(|name| new.group(name.as_str()).is_none())
+                .cloned()
+                .collect(),
+            deleted_users: deleted_users.filter(|name| new.user(name.as_str()).is_none()).cloned().collect(),
+            new: Metadata {
+                version: new.version,
+                topics: new_topics.cloned().collect(),
+                groups: new_groups.cloned().collect(),
+                users: new_users.cloned().collect(),
+            },
         }
-        for topic in topics {
-            if !self.topics.contains_key(&topic.name) {
-                self.insert_topic(topic.clone());
-            }
-        }
-    }
-
-    fn sync_groups(&mut self, groups: &[ConsumerGroup]) {
-        let kept: foldhash::HashMap<&GroupName, &ConsumerGroup> =
-            groups.iter().map(|group| (&group.name, group)).collect();
-        let deleted: Vec<Revision> = self
-            .groups
-            .extract_if(|name, state| kept.get(name) != Some(&&state.group))
-            .map(|(_, state)| state.group.revision)
-            .collect();
-        for revision in deleted {
-            self.remove_subscriptions(revision);
-        }
-        for group in groups {
-            let created = CreatedAt::Time(group.created_at);
-            self.groups.entry(group.name.clone()).or_insert_with(|| GroupState {
-                group: group.clone(),
-                created,
-                auto_created: false,
-            });
-        }
-    }
-
-    pub(crate) fn raise_version(&mut self, raise: RaiseVersion) -> Result<Outcome, Refusal> {
-        self.require_metadata_group()?;
-        let first = Revision(u64::from(raise.epoch) << EPOCH_SHIFT);
-        let raised = first > self.version;
-        if raised {
-            self.version = first;
-        }
-        Ok(Outcome::VersionRaised { raised })
-    }
-
-    pub(crate) fn require_metadata_group(&self) -> Result<(), Refusal> {
-        if self.broker_group == GroupId::METADATA { Ok(()) } else { Err(Refusal::NotMetadataGroup) }
-    }
-
-    pub(crate) fn next_version(&mut self) -> Revision {
-        self.version = Revision(self.version.0 + 1);
-        self.version
     }
 }

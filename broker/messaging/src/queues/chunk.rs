@@ -67,6 +67,13 @@ pub(crate) struct Indexed {
     pub(crate) audience: Option<Revision>,
 }
 
+impl Indexed {
+    /// A message for all consumer groups, without a message group, whose body is in `record`.
+    pub(crate) const fn new(record: RecordId, stored_at: Timestamp, tag: TagId) -> Self {
+        Self { record, stored_at, tag, message_group: None, body: record, audience: None }
+    }
+}
+
 impl Chunk {
     pub(crate) fn new(offset: u64, message: Indexed) -> Self {
         let (index, millis) = (message.record.index.0, message.stored_at.0);

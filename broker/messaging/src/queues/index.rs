@@ -11,13 +11,11 @@ use std::sync::Arc;
 
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
-use crate::memory::{is_sparse, shrink_if_sparse, table_bytes};
-use crate::queues::chunk::Chunk;
+use crate::queues::chunk::{Chunk, Indexed};
 use crate::queues::tags::{TagId, TagMatch, TagTable};
+use crate::tables::{is_sparse, shrink_if_sparse, table_bytes};
 use crate::types::QueueOffset;
 use crate::types::message_group::MessageGroup;
-
-pub(crate) use crate::queues::chunk::Indexed;
 
 /// The highest offset that clients support.
 const MAX_OFFSET: u64 = i64::MAX as u64;
@@ -298,15 +296,11 @@ mod tests {
         RecordId { index: LogIndex(index), slot }
     }
 
-    fn message(record: RecordId, stored_at: Timestamp, tag: TagId) -> Indexed {
-        Indexed { record, stored_at, tag, message_group: None, body: record, audience: None }
-    }
-
     /// The message at offset n is at log index 10 + n / 2, slot n % 2, with timestamp 1000 + n.
     fn filled(messages: u64, tag: impl Fn(u64) -> TagId) -> QueueIndex {
         let mut index = QueueIndex::default();
         for n in 0..messages {
-            let message = message(record(10 + n / 2, (n % 2) as u32), Timestamp(1000 + n), tag(n));
+            let message = Indexed::new(record(10 + n / 2, (n % 2) as u32), Timestamp(1000 + n), tag(n));
             let offset = index.push(message, &mut TagTable::default());
             assert_eq!(offset, QueueOffset(n));
         }
@@ -335,7 +329,7 @@ mod tests {
         let places =
             [(1, 0), (u64::from(u32::MAX) + 2, 5), (u64::from(u32::MAX) + 3, 1 << 40), (u64::MAX, u64::MAX)];
         for (at, time) in places {
-            index.push(message(record(at, 7), Timestamp(time), TagId::NONE), &mut TagTable::default());
+            index.push(Indexed::new(record(at, 7), Timestamp(time), TagId::NONE), &mut TagTable::default());
         }
         for (offset, (at, time)) in places.into_iter().enumerate() {
             let message = index.get(offset as u64).unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::command::Filter;
-use crate::memory::{shrink_if_sparse, table_bytes};
+use crate::tables::{shrink_if_sparse, table_bytes};
 
 /// Maximum number of different tags of one topic.
 pub const MAX_TAGS: usize = 1 << 20;

@@ -8,8 +8,11 @@ use std::sync::Arc;
 
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
+use crate::command::Decision;
+use crate::outcome::{Ended, TransactionError};
 use crate::queues::tags::TagId;
-use crate::types::{QueueId, Revision};
+use crate::types::{QueueId, QueueOffset, Revision};
+use crate::window::WindowLimits;
 
 /// Default time until the first check of a half message, in milliseconds.
 pub const FIRST_CHECK_MS: u64 = 6_000;
@@ -149,5 +152,33 @@ impl HalfMessages {
     /// The lowest batch that holds a half message.
     pub(crate) fn lowest(&self) -> Option<LogIndex> {
         self.by_record.first_key_value().map(|(record, _)| record.index)
+    }
+}
+
+/// How long ended transactions are remembered, so that repeated decisions get the same answer.
+pub(crate) const ENDED_LIMITS: WindowLimits = WindowLimits { max_age_ms: 3_600_000, max_entries: 1 << 18 };
+
+/// How a transaction ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransactionEnd {
+    Committed(QueueId, QueueOffset),
+    RolledBack,
+    Dropped,
+}
+
+impl TransactionEnd {
+    pub(super) fn answer(self, decision: Decision) -> Result<Ended, TransactionError> {
+        match (self, decision) {
+            (Self::Committed(queue, offset), Decision::Commit) => Ok(Ended::Committed { queue, offset }),
+            (Self::RolledBack, Decision::Rollback) => Ok(Ended::RolledBack),
+            (Self::Committed(..), Decision::Rollback) => {
+                Err(TransactionError::EndedDifferently { before: Decision::Commit })
+            }
+            (Self::RolledBack, Decision::Commit) => {
+                Err(TransactionError::EndedDifferently { before: Decision::Rollback })
+            }
+            (Self::Dropped, Decision::Rollback) => Ok(Ended::RolledBack),
+            (Self::Dropped, Decision::Commit) => Err(TransactionError::Dropped),
+        }
     }
 }

@@ -7,7 +7,7 @@ use mainstay_record::{RecordId, Timestamp};
 
 use crate::command::{Recall, ReleaseDue};
 use crate::outcome::{Outcome, RecallError, Refusal};
-use crate::queues::index::Indexed;
+use crate::queues::chunk::Indexed;
 use crate::state::{State, find_topic_mut};
 
 impl State {
@@ -25,14 +25,7 @@ impl State {
                 continue;
             };
             let Some(index) = topic.queues.get_mut(delayed.queue.0 as usize) else { continue };
-            let message = Indexed {
-                record,
-                stored_at: now,
-                tag: delayed.tag,
-                message_group: None,
-                body: delayed.record,
-                audience: None,
-            };
+            let message = Indexed { body: delayed.record, ..Indexed::new(record, now, delayed.tag) };
             index.push(message, &mut topic.tags);
             topic.tags.release(delayed.tag);
             topics.push(topic.topic.name.clone());

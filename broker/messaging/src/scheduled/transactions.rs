@@ -4,24 +4,12 @@ use mainstay_planted::{Fault, planted};
 use mainstay_record::{RecordId, Timestamp};
 
 use crate::command::{Decision, EndTransaction, NoteChecks};
-use crate::outcome::{Ended, Outcome, Refusal, TransactionError};
-use crate::queues::index::Indexed;
+use crate::outcome::{Outcome, Refusal, TransactionError};
+use crate::queues::chunk::Indexed;
+use crate::scheduled::half_messages::TransactionEnd;
 use crate::state::{State, TopicState, find_topic_mut};
 use crate::types::names::TopicName;
 use crate::types::pending_id::{PendingId, TransactionId};
-use crate::types::{QueueId, QueueOffset};
-use crate::window::WindowLimits;
-
-/// How long ended transactions are remembered, so that repeated decisions get the same answer.
-pub(crate) const ENDED_LIMITS: WindowLimits = WindowLimits { max_age_ms: 3_600_000, max_entries: 1 << 18 };
-
-/// How a transaction ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TransactionEnd {
-    Committed(QueueId, QueueOffset),
-    RolledBack,
-    Dropped,
-}
 
 /// A half message, as shown to operators and used for transaction checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,23 +23,6 @@ pub struct HalfMessage {
     pub check_at: Timestamp,
     /// Checks that were sent to a producer.
     pub checks: u32,
-}
-
-impl TransactionEnd {
-    fn answer(self, decision: Decision) -> Result<Ended, TransactionError> {
-        match (self, decision) {
-            (Self::Committed(queue, offset), Decision::Commit) => Ok(Ended::Committed { queue, offset }),
-            (Self::RolledBack, Decision::Rollback) => Ok(Ended::RolledBack),
-            (Self::Committed(..), Decision::Rollback) => {
-                Err(TransactionError::EndedDifferently { before: Decision::Commit })
-            }
-            (Self::RolledBack, Decision::Commit) => {
-                Err(TransactionError::EndedDifferently { before: Decision::Rollback })
-            }
-            (Self::Dropped, Decision::Rollback) => Ok(Ended::RolledBack),
-            (Self::Dropped, Decision::Commit) => Err(TransactionError::Dropped),
-        }
-    }
 }
 
 impl State {
@@ -82,15 +53,7 @@ impl State {
         };
         let ended = match queues.get_mut(half.queue.0 as usize).filter(|_| commit) {
             Some(index) => {
-                let body = current_record;
-                let message = Indexed {
-                    record,
-                    stored_at: now,
-                    tag: half.tag,
-                    message_group: None,
-                    body,
-                    audience: None,
-                };
+                let message = Indexed { body: current_record, ..Indexed::new(record, now, half.tag) };
                 TransactionEnd::Committed(half.queue, index.push(message, tags))
             }
             None => TransactionEnd::RolledBack,
@@ -186,13 +149,8 @@ impl State {
 
     fn half(&self, record: RecordId) -> Option<HalfMessage> {
         let half = self.halves.get(record)?;
-        let first = self.copies.original(record);
-        let id = PendingId {
-            broker_group: self.broker_group,
-            topic: half.topic,
-            record: first,
-            at: half.stored_at,
-        };
+        let (first, topic, at) = (self.copies.original(record), half.topic, half.stored_at);
+        let id = PendingId { broker_group: self.broker_group, topic, record: first, at };
         Some(HalfMessage {
             record,
             topic: self.topic_names.get(&half.topic)?.clone(),

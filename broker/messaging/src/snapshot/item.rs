@@ -15,23 +15,22 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
-use mainstay_record::{GroupId, LogIndex, RecordId, Timestamp};
+use mainstay_record::{GroupId, RecordId, Timestamp};
 
-use super::scheduled;
+use super::scheduled::{self, put_record, record};
 use crate::classic::{self, ClassicGroup};
 use crate::codec;
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
-use crate::consumers::cursor::{Lease, Leases};
-use crate::consumers::group::{CreatedAt, GroupState};
+use crate::consumers::delivery::{Lease, Leases};
 use crate::consumers::subscription::MAX_ATTEMPTS;
 use crate::features::FeatureLevel;
 use crate::offsets::codec::HistoryEntry;
 use crate::queues::chunk::Chunk;
-use crate::queues::publish::{DeduplicationKey, StoredTarget};
+use crate::queues::deduplication::{DeduplicationKey, StoredTarget};
 use crate::queues::tags::TagTexts;
 use crate::scheduled::delayed::DelayedMessage;
-use crate::scheduled::half_messages::ByRecord;
-use crate::scheduled::transactions::TransactionEnd;
+use crate::scheduled::half_messages::{ByRecord, TransactionEnd};
+use crate::state::{CreatedAt, GroupState};
 use crate::topics::Topic;
 use crate::types::Revision;
 use crate::types::message_group::MessageGroup;
@@ -351,13 +350,4 @@ pub(super) fn locked_groups(input: &mut Reader<'_>) -> Result<Vec<(MessageGroup,
         locked_groups.push((message_group, input.u64_le(FIELD)?));
     }
     Ok(locked_groups)
-}
-
-pub(super) fn put_record(record: RecordId, out: &mut BytesMut) {
-    out.put_u64_le(record.index.0);
-    out.put_u32_le(record.slot);
-}
-
-pub(super) fn record(input: &mut Reader<'_>, field: &'static str) -> Result<RecordId, DecodeError> {
-    Ok(RecordId { index: LogIndex(input.u64_le(field)?), slot: input.u32_le(field)? })
 }

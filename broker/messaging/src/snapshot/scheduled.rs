@@ -1,15 +1,13 @@
 //! The items for delayed messages, half messages, ended transactions and recent message ids.
 
 use bytes::{BufMut, BytesMut};
-use mainstay_record::{RecordId, Timestamp};
+use mainstay_record::{LogIndex, RecordId, Timestamp};
 
-use super::item::{put_record, record};
 use crate::codec::fields::{DecodeError, Reader};
-use crate::queues::publish::{DeduplicationKey, StoredTarget};
+use crate::queues::deduplication::{DeduplicationKey, StoredTarget};
 use crate::queues::tags::TagId;
 use crate::scheduled::delayed::DelayedMessage;
-use crate::scheduled::half_messages::Half;
-use crate::scheduled::transactions::TransactionEnd;
+use crate::scheduled::half_messages::{Half, TransactionEnd};
 use crate::types::pending_id::{PENDING_ID_LEN, PendingId};
 use crate::types::{QueueId, QueueOffset, Revision};
 
@@ -130,4 +128,13 @@ pub(super) fn recent_id(
         _ => return Err(DecodeError::Invalid(FIELD)),
     };
     Ok((at, key, target))
+}
+
+pub(super) fn put_record(record: RecordId, out: &mut BytesMut) {
+    out.put_u64_le(record.index.0);
+    out.put_u32_le(record.slot);
+}
+
+pub(super) fn record(input: &mut Reader<'_>, field: &'static str) -> Result<RecordId, DecodeError> {
+    Ok(RecordId { index: LogIndex(input.u64_le(field)?), slot: input.u32_le(field)? })
 }

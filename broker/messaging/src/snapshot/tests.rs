@@ -11,15 +11,14 @@ use proptest::sample::Index;
 use super::frame::PartWriter;
 use super::item::{Header, Item, Totals};
 use super::{Restore, RestoreError};
-use crate::command::{
-    Command, CreateGroup, CreateTopic, Encoding, Filter, MessageKind, Publish, QueueSelection, Receive,
-};
-use crate::consumers::cursor::{Lease, Leases};
-use crate::consumers::group::{ConsumerGroup, CreatedAt, DeliveryOrder, GroupState, StartPosition};
+use crate::command::{Command, CreateGroup, CreateTopic, Filter, QueueSelection, Receive};
+use crate::consumers::delivery::{Lease, Leases};
+use crate::consumers::group::{ConsumerGroup, DeliveryOrder, StartPosition};
 use crate::consumers::retry::RetryPolicy;
+use crate::message::{Encoding, MessageKind, Publish};
 use crate::queues::chunk::{Chunk, Indexed};
 use crate::queues::tags::TagId;
-use crate::state::State;
+use crate::state::{CreatedAt, GroupState, State};
 use crate::topics::{QueueCount, Topic, TopicKind};
 use crate::types::names::{GroupName, TopicName};
 use crate::types::receipt_handle::DeliveryToken;
@@ -92,14 +91,7 @@ fn tags(texts: &[&str]) -> Item {
 
 fn message(index: u64, tag: u32) -> Indexed {
     let record = RecordId { index: LogIndex(index), slot: 0 };
-    Indexed {
-        record,
-        stored_at: Timestamp(index),
-        tag: TagId::from_raw(tag),
-        message_group: None,
-        body: record,
-        audience: None,
-    }
+    Indexed::new(record, Timestamp(index), TagId::from_raw(tag))
 }
 
 /// Messages from `offset` on, at these log indexes.

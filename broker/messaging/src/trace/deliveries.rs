@@ -9,7 +9,7 @@ use mainstay_record::{RecordId, Timestamp};
 
 use super::{EventKind, MessageEvent, RefusalReason, RequestKind};
 use crate::command::{Command, Receive, ResetTo};
-use crate::consumers::cursor::{Lease, Leases, valid_lease};
+use crate::consumers::delivery::{Lease, Leases, valid_lease};
 use crate::consumers::retry::RetryPolicy;
 use crate::outcome::AckError;
 use crate::trace::status::{DeliveryStatus, QueueEntry};

@@ -5,8 +5,8 @@
 
 use mainstay_record::Timestamp;
 
-use crate::queues::fingerprint::Fingerprint;
-use crate::queues::publish::DEDUPLICATION_LIMITS;
+use crate::message::Fingerprint;
+use crate::queues::deduplication::DEDUPLICATION_LIMITS;
 use crate::types::names::TopicName;
 
 /// Processes all messages of a log to find the duplicates of one id.

@@ -17,15 +17,17 @@ use std::collections::BTreeMap;
 use mainstay_record::{RecordId, Timestamp};
 
 use self::deliveries::GroupTrace;
-pub use self::duplicates::{DuplicateDetector, PublishResult};
 use self::scheduled::PendingTrace;
-use crate::command::{Command, Publish, Receive};
+use crate::command::{Command, Receive};
 use crate::consumers::retry::RetryPolicy;
+use crate::message::Publish;
 use crate::outcome::{AckError, RecallError, TransactionError};
 use crate::state::State;
 use crate::trace::status::MessageStatus;
 use crate::types::Revision;
 use crate::types::names::GroupName;
+
+pub use self::duplicates::{DuplicateDetector, PublishResult};
 
 /// The kind of a client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -6,9 +6,8 @@
 use mainstay_record::{GroupId, RecordId, Timestamp};
 
 use super::{EventKind, MessageEvent, RefusalReason, RequestKind};
-use crate::command::{
-    Command, Decision, EndTransaction, MessageKind, NoteChecks, Publish, Recall, ReleaseDue,
-};
+use crate::command::{Command, Decision, EndTransaction, NoteChecks, Recall, ReleaseDue};
+use crate::message::{MessageKind, Publish};
 use crate::outcome::{RecallError, TransactionError};
 use crate::queues::tags::TagId;
 use crate::scheduled::half_messages::Half;

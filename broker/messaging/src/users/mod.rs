@@ -3,7 +3,6 @@
 //!
 //! Invariant: only [`UserSecret::expose`] returns a secret, and `Debug` output never contains one.
 
-mod changes;
 mod codec;
 mod rights;
 

@@ -20,7 +20,8 @@ use std::sync::Arc;
 
 use mainstay_record::Timestamp;
 
-use crate::consumers::cursor::{LOOK_AHEAD, Lease, Leases, MAX_UNACKED, is_due};
+use crate::consumers::delivery::{LOOK_AHEAD, Lease, Leases, is_due};
+use crate::consumers::group::MAX_UNACKED;
 use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagMatch;
 use crate::types::message_group::MessageGroup;

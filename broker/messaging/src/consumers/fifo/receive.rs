@@ -8,7 +8,7 @@ use mainstay_planted::{Fault, planted};
 use mainstay_record::Timestamp;
 
 use super::{DueEntry, FifoCursor, LockedGroup, NOW};
-use crate::consumers::cursor::{Lease, QueueReceive, is_due};
+use crate::consumers::delivery::{Lease, QueueReceive, is_due};
 use crate::queues::index::QueueIndex;
 use crate::types::message_group::MessageGroup;
 use crate::types::receipt_handle::DeliveryToken;

@@ -1,7 +1,5 @@
 //! Topics: their type, their queues, and how the queues are spread over the broker groups.
 
-mod commands;
-
 use mainstay_record::GroupId;
 
 use crate::types::message_group::stable_hash;
