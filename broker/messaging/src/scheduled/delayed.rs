@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
 use crate::queues::tags::TagId;
-use crate::scheduled::sorted_runs::{Item, SortedRuns};
+use crate::scheduled::sorted_runs::{RunItem, SortedRuns};
 use crate::types::{QueueId, Revision};
 
 /// A delayed message, ordered by the time of delivery, then by the log.
@@ -23,7 +23,7 @@ pub(crate) struct DelayedMessage {
 const _: () = assert!(size_of::<DelayedMessage>() == 40);
 
 /// The batch that holds the body.
-impl Item for DelayedMessage {
+impl RunItem for DelayedMessage {
     type SecondaryKey = LogIndex;
 
     fn secondary_key(&self) -> LogIndex {

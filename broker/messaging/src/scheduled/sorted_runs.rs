@@ -11,7 +11,7 @@ const RUN_ITEMS: usize = 512;
 const GROWTH: usize = 32;
 
 /// An item of the set.
-pub(crate) trait Item: Ord + Copy {
+pub(crate) trait RunItem: Ord + Copy {
     /// Another property to search by. Each run knows the lowest one of its items.
     type SecondaryKey: Ord + Copy + Debug;
 
@@ -19,21 +19,21 @@ pub(crate) trait Item: Ord + Copy {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct SortedRuns<T: Item> {
+pub(crate) struct SortedRuns<T: RunItem> {
     /// By the first item of each run. Runs are never empty.
-    runs: BTreeMap<T, Run<T>>,
+    runs: BTreeMap<T, SortedRun<T>>,
     len: usize,
 }
 
 #[derive(Debug, Clone)]
-struct Run<T: Item> {
+struct SortedRun<T: RunItem> {
     /// Shared with frozen states, and copied before the next change.
     items: Arc<Vec<T>>,
     /// The lowest secondary key of the items.
     least: T::SecondaryKey,
 }
 
-impl<T: Item> Run<T> {
+impl<T: RunItem> SortedRun<T> {
     fn of(item: T) -> Self {
         Self { items: Arc::new(vec![item]), least: item.secondary_key() }
     }
@@ -46,27 +46,27 @@ impl<T: Item> Run<T> {
     /// Changes the items. Returns `None` if none are left.
     fn change(mut self, edit: impl FnOnce(&mut Vec<T>)) -> Option<Self> {
         edit(Arc::make_mut(&mut self.items));
-        self.least = self.items.iter().map(Item::secondary_key).min()?;
+        self.least = self.items.iter().map(RunItem::secondary_key).min()?;
         Some(self)
     }
 }
 
-impl<T: Item> Default for SortedRuns<T> {
+impl<T: RunItem> Default for SortedRuns<T> {
     fn default() -> Self {
         Self { runs: BTreeMap::new(), len: 0 }
     }
 }
 
 /// The division into runs does not matter.
-impl<T: Item> PartialEq for SortedRuns<T> {
+impl<T: RunItem> PartialEq for SortedRuns<T> {
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-impl<T: Item> Eq for SortedRuns<T> {}
+impl<T: RunItem> Eq for SortedRuns<T> {}
 
-impl<T: Item> SortedRuns<T> {
+impl<T: RunItem> SortedRuns<T> {
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
@@ -115,7 +115,7 @@ impl<T: Item> SortedRuns<T> {
             run.insert(at, item);
         } else if at == run.items.len() {
             // Items that arrive in order thus fill their runs.
-            self.runs.insert(item, Run::of(item));
+            self.runs.insert(item, SortedRun::of(item));
         } else {
             self.split(at, item);
         }
@@ -129,7 +129,7 @@ impl<T: Item> SortedRuns<T> {
         let first = *first;
         let Some(whole) = self.runs.remove(&first) else { return };
         let half = RUN_ITEMS / 2;
-        let upper = Run { items: Arc::new(whole.items[half..].to_vec()), ..whole.clone() };
+        let upper = SortedRun { items: Arc::new(whole.items[half..].to_vec()), ..whole.clone() };
         let lower = whole.change(|items| {
             items.truncate(half);
             items.shrink_to_fit();
@@ -145,7 +145,7 @@ impl<T: Item> SortedRuns<T> {
         lower.into_iter().chain(upper).for_each(|run| self.put(run));
     }
 
-    fn put(&mut self, run: Run<T>) {
+    fn put(&mut self, run: SortedRun<T>) {
         if let Some(first) = run.items.first() {
             self.runs.insert(*first, run);
         }
@@ -159,7 +159,7 @@ impl<T: Item> SortedRuns<T> {
             }
             other => {
                 self.runs.extend(other);
-                self.put(Run::of(item));
+                self.put(SortedRun::of(item));
             }
         }
         self.len += 1;
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     /// In a different order than the items.
-    impl Item for u32 {
+    impl RunItem for u32 {
         type SecondaryKey = u32;
 
         fn secondary_key(&self) -> u32 {
@@ -240,7 +240,7 @@ mod tests {
         }
     }
 
-    impl Item for u64 {
+    impl RunItem for u64 {
         type SecondaryKey = u64;
 
         fn secondary_key(&self) -> u64 {
@@ -274,7 +274,7 @@ mod tests {
                 }
                 prop_assert_eq!(runs.len(), set.len());
                 prop_assert_eq!(runs.first(), set.first().copied());
-                prop_assert_eq!(runs.least_secondary_key(), set.iter().map(Item::secondary_key).min());
+                prop_assert_eq!(runs.least_secondary_key(), set.iter().map(RunItem::secondary_key).min());
                 prop_assert_eq!(runs.at_or_after(&n), set.range(n..).next().copied());
             }
             prop_assert!(runs.iter().eq(set.iter().copied()));

@@ -5,7 +5,7 @@
 //! pieces.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Pattern {
+pub(super) struct LikePattern {
     first: Piece,
     /// The pieces between two `%`.
     middle: Vec<Piece>,
@@ -25,7 +25,7 @@ enum Piece {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BadEscape;
 
-impl Pattern {
+impl LikePattern {
     /// # Errors
     /// When `escape` is not followed by `%`, `_` or itself.
     pub(super) fn new(pattern: &str, escape: Option<char>) -> Result<Self, BadEscape> {
@@ -125,7 +125,7 @@ mod tests {
             ("%a_b%c", &["aaxbc", "axbyc"], &["abc", "axb"]),
             ("%%%", &["", "x"], &[]),
         ] {
-            let pattern = Pattern::new(pattern, None).unwrap();
+            let pattern = LikePattern::new(pattern, None).unwrap();
             fits.iter().for_each(|text| assert!(pattern.matches(text), "{pattern:?} {text}"));
             misses.iter().for_each(|text| assert!(!pattern.matches(text), "{pattern:?} {text}"));
         }
@@ -133,21 +133,24 @@ mod tests {
 
     #[test]
     fn escapes() {
-        let percent = Pattern::new("1!%!_!!%", Some('!')).unwrap();
+        let percent = LikePattern::new("1!%!_!!%", Some('!')).unwrap();
         assert!(percent.matches("1%_!") && percent.matches("1%_!x"));
         assert!(!percent.matches("1x_!") && !percent.matches("1%x!"));
-        assert!(Pattern::new("1\\%", None).unwrap().matches("1\\x"), "there is no default escape character");
-        assert!(Pattern::new("%%", Some('%')).unwrap().matches("%"));
+        assert!(
+            LikePattern::new("1\\%", None).unwrap().matches("1\\x"),
+            "there is no default escape character"
+        );
+        assert!(LikePattern::new("%%", Some('%')).unwrap().matches("%"));
         for bad in ["a!", "!a", "!!!"] {
-            assert_eq!(Pattern::new(bad, Some('!')), Err(BadEscape));
+            assert_eq!(LikePattern::new(bad, Some('!')), Err(BadEscape));
         }
     }
 
     #[test]
     fn long_patterns_and_texts_are_matched_quickly() {
-        let pattern = Pattern::new(&format!("%{}b%", "a".repeat(2000)), None).unwrap();
+        let pattern = LikePattern::new(&format!("%{}b%", "a".repeat(2000)), None).unwrap();
         assert!(!pattern.matches(&"a".repeat(16_000)));
-        let many = Pattern::new(&"%a".repeat(2000), None).unwrap();
+        let many = LikePattern::new(&"%a".repeat(2000), None).unwrap();
         assert!(!many.matches(&"b".repeat(16_000)) && many.matches(&"a".repeat(2000)));
     }
 }

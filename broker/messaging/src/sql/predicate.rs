@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::lexer::Symbol;
-use super::like::Pattern;
+use super::like::LikePattern;
 use super::parser::{Parsed, Parser};
 use super::tree::{Node, SearchPosition, ValueKind};
 
@@ -84,7 +84,7 @@ impl Parser<'_> {
                 return Err(self.mismatch(escape_at, "ESCAPE takes exactly one character"));
             }
         }
-        let pattern = Pattern::new(&pattern, escape).map_err(|_| {
+        let pattern = LikePattern::new(&pattern, escape).map_err(|_| {
             self.mismatch(pattern_at, "the pattern's escape character is not before '%', '_' or itself")
         })?;
         Ok(Node::Like { value: Box::new(value), pattern })

@@ -1,6 +1,6 @@
 //! The syntax tree.
 
-use super::like::Pattern;
+use super::like::LikePattern;
 use super::number::Number;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -35,7 +35,7 @@ pub(super) enum Node {
     },
     Like {
         value: Box<Node>,
-        pattern: Pattern,
+        pattern: LikePattern,
     },
     Search {
         value: Box<Node>,

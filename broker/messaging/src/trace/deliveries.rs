@@ -20,7 +20,7 @@ use crate::types::receipt_handle::{DeliveryToken, ReceiptHandle};
 /// The requests of one consumer group in the order of the log.
 #[derive(Debug, Default)]
 pub(super) struct GroupTrace {
-    requests: Vec<(RecordId, Timestamp, Action, String)>,
+    requests: Vec<(RecordId, Timestamp, TracedRequest, String)>,
     /// The tokens of all handles that clients used, and of the current delivery.
     tokens: BTreeSet<(RecordId, Timestamp)>,
     /// The current lease, if the message is in flight.
@@ -28,7 +28,7 @@ pub(super) struct GroupTrace {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Action {
+enum TracedRequest {
     Deliver {
         until: Timestamp,
     },
@@ -56,7 +56,7 @@ pub(super) fn observe(
     command: &Command,
 ) {
     let mut add =
-        |handle: &ReceiptHandle, group: &GroupName, by: &str, action: fn(DeliveryToken) -> Action| {
+        |handle: &ReceiptHandle, group: &GroupName, by: &str, action: fn(DeliveryToken) -> TracedRequest| {
             if let Some(position) = entries.iter().position(|entry| entry.delivered(handle)) {
                 let trace = all.entry((position, group.clone(), handle.group)).or_default();
                 trace.tokens.insert((handle.token.record, handle.token.made_at));
@@ -65,16 +65,18 @@ pub(super) fn observe(
         };
     match command {
         Command::Ack(ack) => {
-            ack.handles.iter().for_each(|handle| add(handle, &ack.group, &ack.by, Action::Acknowledge));
+            ack.handles
+                .iter()
+                .for_each(|handle| add(handle, &ack.group, &ack.by, TracedRequest::Acknowledge));
         }
-        Command::DeadLetter(dead) => add(&dead.handle, &dead.group, &dead.by, Action::DeadLetter),
+        Command::DeadLetter(dead) => add(&dead.handle, &dead.group, &dead.by, TracedRequest::DeadLetter),
         Command::ChangeInvisible(change) | Command::GiveBack(change) => {
             let position = entries.iter().position(|entry| entry.delivered(&change.handle));
             let Some(position) = position else { return };
             let trace = all.entry((position, change.group.clone(), change.handle.group)).or_default();
             let token = change.handle.token;
             trace.tokens.insert((token.record, token.made_at));
-            let action = Action::Change {
+            let action = TracedRequest::Change {
                 token,
                 invisible_ms: change.invisible_ms,
                 at_least_retry_delay: change.at_least_retry_delay,
@@ -89,7 +91,7 @@ pub(super) fn observe(
                         ResetTo::Latest => true,
                         ResetTo::Time(time) => entry.since < time,
                     };
-                    trace.requests.push((record, at, Action::Reset { behind }, String::new()));
+                    trace.requests.push((record, at, TracedRequest::Reset { behind }, String::new()));
                 }
             }
         }
@@ -98,7 +100,7 @@ pub(super) fn observe(
                 let here = |entry: &&QueueEntry| (&entry.topic, entry.queue) == (&set.topic, set.queue);
                 if let Some(entry) = entries.get(position).filter(here) {
                     let behind = entry.offset < set.offset;
-                    trace.requests.push((record, at, Action::Reset { behind }, String::new()));
+                    trace.requests.push((record, at, TracedRequest::Reset { behind }, String::new()));
                 }
             }
         }
@@ -109,7 +111,7 @@ pub(super) fn observe(
             if entries.iter().any(moved_to_dead_letters) {
                 for (position, trace) in of_group(all, &receive.group) {
                     if entries.get(position).is_some_and(|entry| entry.topic == receive.topic) {
-                        trace.requests.push((record, at, Action::OutOfAttempts, String::new()));
+                        trace.requests.push((record, at, TracedRequest::OutOfAttempts, String::new()));
                     }
                 }
             }
@@ -159,7 +161,7 @@ impl GroupTrace {
                 && (&receive.group, &receive.topic) == (group, &entry.topic)
             {
                 let until = at.plus_millis(receive.invisible_ms);
-                self.requests.push((record, made_at, Action::Deliver { until }, receive.by.clone()));
+                self.requests.push((record, made_at, TracedRequest::Deliver { until }, receive.by.clone()));
             }
         }
         self.requests.sort_by_key(|(record, ..)| *record);
@@ -205,10 +207,10 @@ struct Replay<'a> {
 
 impl Replay<'_> {
     /// Applies an action at the record of `token`. `None` if there is no event for it.
-    fn apply(&mut self, token: DeliveryToken, action: Action) -> Option<EventKind> {
+    fn apply(&mut self, token: DeliveryToken, action: TracedRequest) -> Option<EventKind> {
         let now = token.made_at;
         Some(match action {
-            Action::Deliver { until } => {
+            TracedRequest::Deliver { until } => {
                 let lease = self.set_lease(Lease {
                     token,
                     expires_at: until,
@@ -218,24 +220,24 @@ impl Replay<'_> {
                 self.attempt = lease.attempt;
                 EventKind::Delivered { until: lease.expires_at }
             }
-            Action::Acknowledge(claimed) => {
+            TracedRequest::Acknowledge(claimed) => {
                 self.settle(claimed, now, RequestKind::Acknowledge, EventKind::Acknowledged)
             }
-            Action::DeadLetter(claimed) => {
+            TracedRequest::DeadLetter(claimed) => {
                 self.settle(claimed, now, RequestKind::DeadLetter, EventKind::DeadLettered)
             }
-            Action::Change { token: claimed, invisible_ms, at_least_retry_delay } => {
+            TracedRequest::Change { token: claimed, invisible_ms, at_least_retry_delay } => {
                 match valid_lease(&self.leases, self.offset, claimed, now) {
                     Ok(lease) => self.change(token, lease, invisible_ms, at_least_retry_delay),
                     Err(why) => EventKind::Refused(RequestKind::ChangeInvisible, RefusalReason::Handle(why)),
                 }
             }
-            Action::Reset { behind } => {
+            TracedRequest::Reset { behind } => {
                 self.leases.clear();
                 self.settled = behind;
                 return None;
             }
-            Action::OutOfAttempts => {
+            TracedRequest::OutOfAttempts => {
                 self.leases.clear();
                 self.settled = true;
                 return None;

@@ -17,7 +17,7 @@ use crate::types::{QueueId, Revision};
 
 /// The state of a message that is not in its queue.
 #[derive(Debug)]
-enum Stage {
+enum PendingStage {
     Delayed {
         deliver_at: Timestamp,
     },
@@ -34,7 +34,7 @@ pub(super) struct PendingTrace {
     topic: TopicName,
     published: RecordId,
     stored_at: Timestamp,
-    stage: Stage,
+    stage: PendingStage,
     /// The record that added the message to its queue, if known.
     queued_by: Option<RecordId>,
     /// Whether the message is still not in its queue.
@@ -52,11 +52,11 @@ impl PendingTrace {
         let queued = message_status.entries.iter().find(|entry| entry.topic == publish.topic);
         let has_waited = queued.is_none_or(|entry| entry.record != published);
         let stage = match publish.kind {
-            MessageKind::Delay { deliver_at } if has_waited => Stage::Delayed { deliver_at },
+            MessageKind::Delay { deliver_at } if has_waited => PendingStage::Delayed { deliver_at },
             MessageKind::Transaction { check_after_ms } => {
-                Stage::Half(Half::new(Revision(0), QueueId(0), TagId::NONE, stored_at, check_after_ms))
+                PendingStage::Half(Half::new(Revision(0), QueueId(0), TagId::NONE, stored_at, check_after_ms))
             }
-            _ => Stage::Done,
+            _ => PendingStage::Done,
         };
         Self {
             broker_group,
@@ -103,25 +103,27 @@ impl PendingTrace {
         }
         match (&self.stage, end.decision) {
             (_, _) if id.at != self.stored_at => refused(TransactionError::Unknown),
-            (Stage::Half(_), decision) => {
-                self.stage = Stage::Ended(decision);
+            (PendingStage::Half(_), decision) => {
+                self.stage = PendingStage::Ended(decision);
                 done
             }
-            (Stage::Ended(before), decision) if *before == decision => EventKind::Repeated(asked),
-            (Stage::Ended(before), _) => refused(TransactionError::EndedDifferently { before: *before }),
-            (Stage::Dropped, Decision::Rollback) => EventKind::Repeated(asked),
-            (Stage::Dropped, Decision::Commit) => refused(TransactionError::Dropped),
-            (Stage::Delayed { .. } | Stage::Done, _) => refused(TransactionError::Unknown),
+            (PendingStage::Ended(before), decision) if *before == decision => EventKind::Repeated(asked),
+            (PendingStage::Ended(before), _) => {
+                refused(TransactionError::EndedDifferently { before: *before })
+            }
+            (PendingStage::Dropped, Decision::Rollback) => EventKind::Repeated(asked),
+            (PendingStage::Dropped, Decision::Commit) => refused(TransactionError::Dropped),
+            (PendingStage::Delayed { .. } | PendingStage::Done, _) => refused(TransactionError::Unknown),
         }
     }
 
     fn note(&mut self, at: Timestamp, note: &NoteChecks) -> Vec<EventKind> {
         let mut kinds = Vec::new();
         for check in note.checks.iter().filter(|check| check.transaction.record() == self.published) {
-            if let Stage::Half(half) = &self.stage
+            if let PendingStage::Half(half) = &self.stage
                 && check.transaction.stored_at() == self.stored_at
             {
-                self.stage = Stage::Half(half.after_check(at, check.asked));
+                self.stage = PendingStage::Half(half.after_check(at, check.asked));
                 kinds.push(EventKind::Checked { asked: check.asked });
             }
         }
@@ -135,8 +137,8 @@ impl PendingTrace {
             return refused(RecallError::Foreign);
         }
         match self.stage {
-            Stage::Delayed { deliver_at } if deliver_at == id.at => {
-                self.stage = Stage::Done;
+            PendingStage::Delayed { deliver_at } if deliver_at == id.at => {
+                self.stage = PendingStage::Done;
                 EventKind::Recalled
             }
             _ => refused(RecallError::NotPending),
@@ -148,12 +150,12 @@ impl PendingTrace {
             return None;
         }
         match &self.stage {
-            Stage::Delayed { deliver_at } if *deliver_at <= release.until(at) => {
-                self.stage = Stage::Done;
+            PendingStage::Delayed { deliver_at } if *deliver_at <= release.until(at) => {
+                self.stage = PendingStage::Done;
                 None
             }
-            Stage::Half(half) if half.drop_at() <= at => {
-                self.stage = Stage::Dropped;
+            PendingStage::Half(half) if half.drop_at() <= at => {
+                self.stage = PendingStage::Dropped;
                 Some(EventKind::Dropped)
             }
             _ => None,
