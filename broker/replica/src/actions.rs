@@ -3,22 +3,20 @@
 use std::path::Path;
 use std::time::Instant;
 
-use mainstay_consensus::{Action, Append, AppendHeader, Event, Membership, Message, TailFate};
+use mainstay_consensus::{Action, Append, AppendHeader, Event, Message, TailFate};
 use mainstay_planted::{Fault, planted};
-use mainstay_record::{Batch, BatchBuilder, BatchKind, LogIndex, LogPosition, NodeId};
-use mainstay_storage::LogBase;
-use mainstay_storage::{ReadError, StateError};
+use mainstay_record::{Batch, BatchBuilder, BatchKind, LogIndex, NodeId};
+use mainstay_storage::{LogBase, ReadError};
 
-use super::replica::{Replica, Tail};
+use super::replica::Replica;
 
 /// Approximate bytes of batches in one message to a follower.
 const MESSAGE_BYTES: usize = 4 << 20;
 
 impl Replica {
     pub(super) fn execute(&mut self, now: Instant) {
-        while let Some(action) = self.actions.pop_front() {
-            let done = self.execute_one(action, now);
-            if let Err(reason) = done {
+        while let Some(action) = self.consensus.next_action() {
+            if let Err(reason) = self.execute_one(action, now) {
                 self.fence(&reason);
             }
         }
@@ -27,88 +25,59 @@ impl Replica {
     fn execute_one(&mut self, action: Action, now: Instant) -> Result<(), String> {
         match action {
             Action::StoreHardState(_) if planted(Fault::LeaveVoteUnstored) => {}
-            Action::StoreHardState(state) => {
-                let stored = self.jobs.blocking(|| self.hard_state_file.store(&state.encode()));
-                stored.map_err(|error| format!("cannot store the voted epoch: {error}"))?;
-            }
-            Action::StoreLogIntegrity(integrity) => {
-                let stored = self.jobs.blocking(|| {
-                    self.integrity_file.store(&integrity.encode())?;
-                    if integrity.caught_up {
-                        self.log.set_complete();
-                    }
-                    Ok::<_, StateError>(())
-                });
-                stored.map_err(|error| format!("cannot store that the log has caught up: {error}"))?;
-            }
+            Action::StoreHardState(state) => self.files.store_vote(&self.host, &state)?,
+            Action::StoreLogIntegrity(new) => self.files.store_integrity(&self.host, new, &self.log)?,
             Action::Append(batches) => self.append(batches),
             Action::Truncate { keep, fate } => self.truncate(keep, fate)?,
             Action::Rewind { through } => self.rewind(through)?,
-            Action::Send { to, message } => self.peers.send(to, self.health(), message),
+            Action::Send { to, message } => self.host.peers.send(to, self.health(), message),
             Action::SendEntries { to, header, from, through } => {
-                let unsent = self.send_entries(to, header, from, through)?;
-                if let Some(from) = unsent
-                    && let Err(error) = self.step_core(Event::Unsent { peer: to, from }, now)
-                {
-                    tracing::warn!(group = %self.identity.group, %error, "consensus refused an event");
+                if let Some(from) = self.send_entries(to, header, from, through)? {
+                    self.queue_event(Event::Unsent { peer: to, from }, now, "an event");
                 }
             }
             Action::Seal { kind, payload } => self.seal(kind, &payload, now),
-            Action::Commit { through } => self.committed = self.committed.max(through),
+            Action::Commit { through } => self.progress.commit(through),
             Action::SendSnapshot { to, epoch, round } => self.start_transfer(to, epoch, round),
             Action::InstallSnapshot { through } => self.install_snapshot(through)?,
-            Action::StoreForcedMembership(membership) => self.store_forced_membership(&membership)?,
+            Action::StoreForcedMembership(membership) => self.files.store_forced(&self.host, &membership)?,
             Action::RoleChanged => self.refresh_view(),
         }
         Ok(())
-    }
-
-    fn store_forced_membership(&mut self, membership: &Membership) -> Result<(), String> {
-        let stored = self.jobs.blocking(|| self.forced_membership_file.store(&membership.encode()));
-        stored.map_err(|error| format!("cannot store the forced membership: {error}"))
     }
 
     fn append(&mut self, batches: Vec<Batch>) {
         if let Some(last) = batches.last() {
             // A leader that can send the missing batches makes the transfer from an earlier leader unnecessary.
             self.abandon_transfer();
-            let header = last.header();
-            self.tail = Tail { end: header.end_position() };
-            self.log_clock.observe_timestamp(header.timestamp, self.clock.now().0);
+            self.progress.log_ends_with(last);
+            self.log_clock.observe_timestamp(last.header().timestamp, self.host.clock.now().0);
             self.log.append(batches);
         }
     }
 
     fn truncate(&mut self, keep: LogIndex, fate: TailFate) -> Result<(), String> {
         let fate = if planted(Fault::LeaveTailUnsaved) { TailFate::Discard } else { fate };
-        if keep < self.retention.released_through && self.view.membership.can_lose_commits() {
+        if self.retention.has_released_after(keep) && self.view().membership.can_lose_commits() {
             tracing::warn!(group = %self.identity.group, %keep,
                 "log truncated below the start that retention has set; resetting it and requesting a snapshot");
             let quarantine_after = (fate != TailFate::Discard).then_some(keep);
-            return self.reset_log_and_state(&LogBase::default(), quarantine_after, self.clock.instant());
+            return self.reset(&LogBase::default(), quarantine_after, self.host.clock.instant());
         }
         self.log.truncate(keep, fate);
-        (self.persisted, self.durable) = (self.persisted.min(keep), self.durable.min(keep));
-        self.tail = Tail { end: LogPosition(0) };
+        self.progress.log_truncated(keep);
         if keep > LogIndex::ZERO
             && let Some(batch) = self.read(keep, keep, 1)?.first()
         {
-            self.tail = Tail { end: batch.header().end_position() };
+            self.progress.log_ends_with(batch);
         }
-        self.roll_back(keep)
-    }
-
-    /// Removes truncated batches from the state. The state may include more than `committed` says, since a snapshot can
-    /// hold batches that the core does not know to be committed since the start.
-    fn roll_back(&mut self, keep: LogIndex) -> Result<(), String> {
-        self.committed = self.committed.min(keep);
-        if self.applied <= keep || planted(Fault::KeepOverriddenState) {
+        if !self.progress.uncommit_after(keep) || planted(Fault::KeepOverriddenState) {
             return Ok(());
         }
-        if !self.view.membership.can_lose_commits() {
+        if !self.view().membership.can_lose_commits() {
             return Err(format!(
                 "the leader truncates the log after {keep}, but batch {} was applied: one of the two logs is corrupt",
-                self.applied
+                self.applied()
             ));
         }
         self.rewind(keep)
@@ -124,7 +93,7 @@ impl Replica {
     ) -> Result<Option<LogIndex>, String> {
         let mut next = from;
         while next <= through {
-            if !self.peers.has_room(to) {
+            if !self.host.peers.has_room(to) {
                 return Ok(Some(next));
             }
             let batches = match self.try_read(next, through, MESSAGE_BYTES) {
@@ -133,7 +102,7 @@ impl Replica {
                 read => read.map_err(|error| unreadable(&error))?,
             };
             let Some(last) = batches.last().map(Batch::id) else { return Ok(None) };
-            self.peers.send(to, self.health(), Message::Append(Append { header, batches }));
+            self.host.peers.send(to, self.health(), Message::Append(Append { header, batches }));
             header.prev = last;
             next = last.index.next();
         }
@@ -151,7 +120,7 @@ impl Replica {
     }
 
     pub(super) fn mark_for_repair(&self, segment: &Path) {
-        if let Err(error) = self.jobs.blocking(|| self.log.verify_at_next_start(segment)) {
+        if let Err(error) = self.host.jobs.blocking(|| self.log.verify_at_next_start(segment)) {
             tracing::warn!(group = %self.identity.group, %error, "cannot mark a damaged segment for repair");
         }
     }
@@ -159,17 +128,22 @@ impl Replica {
     /// Reads batches from memory if possible, else from the disk.
     fn try_read(&self, from: LogIndex, through: LogIndex, bytes: usize) -> Result<Vec<Batch>, ReadError> {
         let read = || self.log.read(from, through, bytes);
-        if self.log.cached(from).is_some() { read() } else { self.jobs.blocking(read) }
+        if self.log.cached(from).is_some() { read() } else { self.host.jobs.blocking(read) }
     }
 
     fn seal(&mut self, kind: BatchKind, payload: &[u8], now: Instant) {
-        let Some(id) = self.core.next_entry() else { return };
+        let Some(id) = self.consensus().next_entry() else { return };
         let mut builder = BatchBuilder::with_capacity(payload.len() + 4);
         builder.push(payload);
         let stamp = self.minimum_stamp();
-        let batch = builder.seal(kind, self.identity.group, id, self.tail.end, stamp);
-        if let Err(error) = self.step_core(Event::Propose { batch }, now) {
-            tracing::warn!(group = %self.identity.group, %error, "consensus refused its own batch");
+        let batch = builder.seal(kind, self.identity.group, id, self.progress.end(), stamp);
+        self.queue_event(Event::Propose { batch }, now, "its own batch");
+    }
+
+    /// Passes an event to the core while an action is executed. The resulting actions come after the queued ones.
+    fn queue_event(&mut self, event: Event, now: Instant, what: &str) {
+        if let Err(error) = self.consensus.step(event, self.host.clock.moment(now)) {
+            tracing::warn!(group = %self.identity.group, %error, "consensus refused {what}");
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Applies committed batches to the state machine, in order and a bounded part per step, and answers their requests.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::{ChangeInvisible, Command, Delivery, Outcome, Receive, Refusal};
-use mainstay_record::{Batch, BatchKind, LogIndex, RecordId, Timestamp};
+use mainstay_record::{Batch, BatchKind, RecordId};
 use mainstay_storage::Space;
 
 use super::error::{ProposeError, ReceiveError};
@@ -20,13 +19,13 @@ const STEP_BYTES: usize = 1 << 20;
 
 impl Replica {
     pub(super) fn apply(&mut self, now: Instant) {
-        if self.applied >= self.committed || self.fenced.is_some() {
+        if !self.progress.is_behind() || self.is_fenced() {
             return;
         }
         // The process may have been paused, or the disk slow. Success is reported only if the lease is still held now.
-        let view = self.core.view(self.clock.now());
-        let lease_held = !self.writes_need_lease() || self.holds_lease(&view);
-        let applied = self.read(self.applied.next(), self.committed, STEP_BYTES).and_then(|batches| {
+        let lease_held = self.consensus.may_write(&self.consensus().view(self.host.clock.now()));
+        let (next, committed) = (self.applied().next(), self.progress.committed());
+        let applied = self.read(next, committed, STEP_BYTES).and_then(|batches| {
             batches.iter().try_for_each(|batch| self.apply_batch(batch, now, lease_held))?;
             Ok(batches.last().map(|batch| batch.id().epoch))
         });
@@ -34,8 +33,8 @@ impl Replica {
             Ok(epoch) => epoch,
             Err(reason) => return self.fence(&reason),
         };
-        self.metrics.applied(self.applied, self.committed);
-        self.publisher.applied.send_replace(self.applied);
+        self.host.metrics.applied(self.applied(), self.progress.committed());
+        self.publisher.set_applied(self.applied());
         self.measure_state_after_apply();
         self.publish_metadata();
         match epoch.map_or(Ok(()), |epoch| self.verify_log_start(epoch, now)) {
@@ -45,17 +44,17 @@ impl Replica {
     }
 
     pub(super) fn publish_metadata(&mut self) {
-        if self.state.metadata_version() != self.publisher.metadata.load().version {
-            self.usage.keep(|group| self.state.group(group.as_str()).is_some());
-            self.publisher.metadata.store(Arc::new(self.state.metadata()));
+        if self.state.metadata_version() != self.publisher.metadata_version() {
+            self.tenure.retain_groups(|group| self.state.group(group.as_str()).is_some());
+            self.publisher.set_metadata(&self.state);
         }
     }
 
     /// A leader's state is caught up once it includes everything that was committed before the leader's epoch.
     pub(super) fn update_caught_up(&mut self) {
-        if !self.caught_up && self.view.serving && self.applied == self.committed {
-            self.caught_up = true;
-            self.raise_features(self.clock.instant());
+        if !self.tenure.is_caught_up() && self.view().serving && self.applied() == self.progress.committed() {
+            self.tenure.set_caught_up(true);
+            self.raise_features(self.host.clock.instant());
             self.polls.wake(mainstay_messaging::Wake::All);
             self.publish();
         }
@@ -66,15 +65,13 @@ impl Replica {
         if header.kind == BatchKind::Data {
             match self.proposals.take(header.id) {
                 Some(waiters) => self.apply_with_waiters(batch, waiters, now, lease_held)?,
-                None if self.caught_up && !(self.polls.is_idle() && self.held_pulls.is_empty()) => {
+                None if self.tenure.is_caught_up() && !self.polls.is_idle() => {
                     self.apply_with_waiters(batch, Vec::new(), now, lease_held)?;
                 }
                 None => self.apply_without_waiters(batch)?,
             }
         }
-        self.applied = header.id.index;
-        self.applied_end = header.end_position();
-        self.replayed += 1;
+        self.progress.batch_applied(batch);
         self.memory.note_applied(batch);
         Ok(())
     }
@@ -83,9 +80,8 @@ impl Replica {
         let header = batch.header();
         for (slot, record) in (0..).zip(batch.records()) {
             let id = RecordId { index: header.id.index, slot };
-            self.state
-                .apply_encoded(id, header.timestamp, &record)
-                .map_err(|error| inapplicable(id, &error))?;
+            let applied = self.state.apply_encoded(id, header.timestamp, &record);
+            applied.map_err(|error| inapplicable(id, &error))?;
         }
         Ok(())
     }
@@ -98,15 +94,13 @@ impl Replica {
         now: Instant,
         lease_held: bool,
     ) -> Result<(), String> {
-        let header = batch.header();
-        let index = header.id.index;
         let mut waiters = waiters.into_iter().peekable();
         let mut records = (0..).zip(batch.records());
         while let Some((slot, record)) = records.next() {
             if let Some(placed) = waiters.next_if(|placed| placed.slot == slot) {
                 let commands = placed.waiter.commands();
                 let more = commands.len().saturating_sub(1);
-                let outcomes = self.apply_commands(index, slot, header.timestamp, commands);
+                let outcomes = self.apply_commands(batch, slot, commands);
                 // A client that learns of a new topic must find it in the metadata.
                 self.publish_metadata();
                 self.answer(placed.waiter, outcomes, now, lease_held);
@@ -114,10 +108,9 @@ impl Replica {
                     records.nth(more - 1);
                 }
             } else {
-                let id = RecordId { index, slot };
+                let id = RecordId { index: batch.index(), slot };
                 let command = Command::decode(&record).map_err(|error| inapplicable(id, &error))?;
-                let outcome =
-                    self.apply_commands(index, slot, header.timestamp, std::slice::from_ref(&command)).pop();
+                let outcome = self.apply_commands(batch, slot, std::slice::from_ref(&command)).pop();
                 if let Command::Receive(receive) = command {
                     self.polls.receive_done(&receive);
                     // The client has already got an error for this receive.
@@ -130,29 +123,24 @@ impl Replica {
         Ok(())
     }
 
-    fn apply_commands(
-        &mut self,
-        index: LogIndex,
-        first: u32,
-        timestamp: Timestamp,
-        commands: &[Command],
-    ) -> Vec<Outcome> {
+    /// Applies the commands of the records of `batch` that start at the slot `first`.
+    fn apply_commands(&mut self, batch: &Batch, first: u32, commands: &[Command]) -> Vec<Outcome> {
+        let (index, timestamp) = (batch.index(), batch.header().timestamp);
         let apply = |(slot, command)| {
             let outcome = self.state.apply(RecordId { index, slot }, timestamp, command);
             match command {
-                Command::ReleaseDue(_) => self.releasing_since = None,
-                Command::CopyForward(_) => self.copy_schedule.last = index,
+                Command::ReleaseDue(_) => self.tenure.release_applied(),
+                Command::CopyForward(_) => self.retention.note_copy(index),
                 // Otherwise the new consumer group would count as unused since this leader took over.
                 Command::CreateGroup(create) | Command::AutoCreateGroup(create)
                     if outcome == (Outcome::GroupCreated { created: true }) =>
                 {
-                    self.usage.note(&create.name, self.clock.instant());
+                    self.tenure.note_use(&create.name, self.host.clock.instant());
                 }
                 _ => {}
             }
             for wake in outcome.wakes(command) {
-                self.held_pulls.note(&wake);
-                self.polls.wake(wake);
+                self.polls.note_applied(wake);
             }
             outcome
         };
@@ -160,7 +148,8 @@ impl Replica {
     }
 
     fn answer(&mut self, waiter: Waiter, mut outcomes: Vec<Outcome>, now: Instant, lease_held: bool) {
-        self.metrics.answered(now.saturating_duration_since(waiter.since()), waiter.commands(), &outcomes);
+        let waited = now.saturating_duration_since(waiter.since());
+        self.host.metrics.answered(waited, waiter.commands(), &outcomes);
         match waiter {
             Waiter::Proposal(proposal) => {
                 let answer = if lease_held { Ok(outcomes) } else { Err(ProposeError::LeadershipLost) };
@@ -208,14 +197,13 @@ impl Replica {
     pub(super) fn give_back(&mut self, undelivered: Undelivered, now: Instant) {
         let Undelivered { group, topic, handles, seen } = undelivered;
         let level = self.state.features();
-        let refused = self.group_space >= Space::Scarce || self.fenced.is_some();
-        if handles.is_empty() || self.core.next_entry().is_none() || refused {
+        let refused = self.space.group() >= Space::Scarce || self.is_fenced();
+        if handles.is_empty() || self.consensus().next_entry().is_none() || refused {
             return;
         }
         let change = |handle| {
             let (group, topic) = (group.clone(), topic.clone());
-            let invisible_ms = REDELIVERY_DELAY.as_millis() as u64;
-            let by = String::new();
+            let (invisible_ms, by) = (REDELIVERY_DELAY.as_millis() as u64, String::new());
             let change =
                 ChangeInvisible { group, topic, handle, invisible_ms, at_least_retry_delay: false, by };
             match seen {

@@ -33,13 +33,11 @@ pub(super) struct CopySchedule {
     places: usize,
     /// References to the messages of a segment that was not worth copying; zero if there is none.
     skipped_places: usize,
-    /// The last applied batch with a copied message, since the start.
-    pub(super) last: LogIndex,
 }
 
 impl CopySchedule {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { next_run: now, places: 0, skipped_places: 0, last: LogIndex::ZERO }
+        Self { next_run: now, places: 0, skipped_places: 0 }
     }
 }
 
@@ -65,47 +63,47 @@ impl Replica {
         }
         let kept = self.state.kept_through(oldest.last, MAX_PLACES);
         let places = kept.iter().map(|kept| kept.places.len()).sum::<usize>();
-        if now < self.copy_schedule.next_run && 2 * places > self.copy_schedule.skipped_places {
+        if now < self.copies.next_run && 2 * places > self.copies.skipped_places {
             return;
         }
         if places >= MAX_PLACES {
             self.keep_segment(places, now);
             return;
         }
-        (self.copy_schedule.places, self.copy_schedule.skipped_places) = (places, 0);
-        self.copy_schedule.next_run = now + COPY_TIME;
+        (self.copies.places, self.copies.skipped_places) = (places, 0);
+        self.copies.next_run = now + COPY_TIME;
         let limit = (oldest.file_bytes / COPY_DIVISOR).min(MAX_BYTES);
         let (log, inputs) = (self.log.clone(), self.inputs.clone());
-        self.jobs.run(Box::new(move || {
+        self.host.jobs.run(Box::new(move || {
             let _ = inputs.send(Input::Copies(read(&log, kept, limit)));
         }));
     }
 
     fn keep_segment(&mut self, places: usize, now: Instant) {
-        self.copy_schedule.next_run = now + PAUSE;
-        self.copy_schedule.skipped_places = places;
+        self.copies.next_run = now + PAUSE;
+        self.copies.skipped_places = places;
     }
 
     pub(super) fn handle_copies(&mut self, copies: Copies, now: Instant) {
         match copies {
             Copies::TooLarge => {
                 debug!(group = %self.identity.group, "oldest log segment is kept: too many messages needed");
-                self.keep_segment(self.copy_schedule.places, now);
+                self.keep_segment(self.copies.places, now);
             }
             Copies::Unreadable => {
                 warn!(group = %self.identity.group, "oldest log segment is kept: none of its messages can be read");
-                self.keep_segment(self.copy_schedule.places, now);
+                self.keep_segment(self.copies.places, now);
                 self.step_down_if_unreadable(now);
             }
-            Copies::Ready(copies) if self.core.next_entry().is_some() && self.fenced.is_none() => {
+            Copies::Ready(copies) if self.consensus().next_entry().is_some() && !self.is_fenced() => {
                 let copy = |copy| Command::CopyForward(Box::new(copy));
                 let copies: Vec<Command> = copies.into_iter().map(copy).collect();
                 let bytes = copies.iter().map(Command::encoded_len_hint).sum::<usize>() as u64;
                 // A copy that does not fit on the disk would delay the deletions proposed after it.
-                if self.group_space == Space::Exhausted && bytes > self.log.room() / 2 {
+                if self.space.group() == Space::Exhausted && bytes > self.log.room() / 2 {
                     debug!(group = %self.identity.group, bytes,
                         "oldest log segment is kept: no disk space for copies");
-                    return self.keep_segment(self.copy_schedule.places, now);
+                    return self.keep_segment(self.copies.places, now);
                 }
                 let messages = copies.len();
                 info!(group = %self.identity.group, messages, "copying old messages forward to free log space");

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::snapshot_transfer::marker;
-use super::startup::identity;
+use super::startup::{decode_identity, encode_identity};
 
 pub fn marker(bytes: Bytes) -> Option<()> {
     let transfer = marker::decode(bytes)?;
@@ -12,7 +12,7 @@ pub fn marker(bytes: Bytes) -> Option<()> {
 }
 
 pub fn identity(bytes: &[u8]) -> Option<()> {
-    let (node, group, cluster) = identity::decode(bytes)?;
-    assert_eq!(identity::encode(node, group, cluster), bytes);
+    let (node, group, cluster) = decode_identity(bytes)?;
+    assert_eq!(encode_identity(node, group, cluster), bytes);
     Some(())
 }

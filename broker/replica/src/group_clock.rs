@@ -16,51 +16,44 @@ use super::replica::Replica;
 impl Replica {
     /// The timestamp of a batch made now, never earlier than that of the previous batch.
     pub(super) fn stamp(&self) -> Timestamp {
-        self.log_clock.now(self.clock.wall(), self.clock.now().0)
+        self.log_clock.now(self.host.clock.wall(), self.host.clock.now().0)
     }
 
     /// The timestamp of a batch that no timeout depends on. A new leader writes such a batch before it has heard the
     /// other members' clocks.
     pub(super) fn minimum_stamp(&self) -> Timestamp {
-        self.log_clock.minimum(self.clock.now().0)
+        self.log_clock.minimum(self.host.clock.now().0)
     }
 
     /// The time of day that the members agree on. Delays that clients ask for count from it.
     pub fn time_of_day(&self) -> Timestamp {
-        self.log_clock.time_of_day(self.clock.wall(), self.clock.now().0)
+        self.log_clock.time_of_day(self.host.clock.wall(), self.host.clock.now().0)
     }
 
     /// The time of day that decides which messages are due, and which are too old.
     pub(super) fn earliest_time_of_day(&self) -> Timestamp {
-        self.log_clock.earliest_time_of_day(self.clock.wall(), self.clock.now().0)
+        self.log_clock.earliest_time_of_day(self.host.clock.wall(), self.host.clock.now().0)
     }
 
     /// When the group's clock shows `due`.
     pub(super) fn instant_of(&self, due: Timestamp, now: Instant) -> Instant {
-        now + self.log_clock.until(due, self.clock.wall(), self.clock.moment(now).0)
+        now + self.log_clock.until(due, self.host.clock.wall(), self.host.clock.moment(now).0)
     }
 
     /// The health of this replica, for messages to other members.
     pub(super) fn health(&self) -> PeerHealth {
-        let clock = self.log_clock.reported(self.clock.wall(), self.clock.now().0);
-        let state_limit = Some(self.memory.own_limit);
-        PeerHealth { clock: Some(clock), space: self.space, needs_record: self.needs_record(), state_limit }
+        let clock = self.log_clock.reported(self.host.clock.wall(), self.host.clock.now().0);
+        let state_limit = Some(self.memory.own_limit());
+        let (space, needs_record) = (self.space.own(), self.retention.needs_record(self.applied()));
+        PeerHealth { clock: Some(clock), space, needs_record, state_limit }
     }
 
     /// Takes note of the clock that another node has just reported. Only members count.
-    pub(super) fn observe_peer_clock(
-        &mut self,
-        from: NodeId,
-        shown: Option<Timestamp>,
-        message: &Message,
-        now: Instant,
-    ) {
-        if let Some(shown) = shown
-            && self.view.membership.contains(from)
-        {
-            let now = self.clock.moment(now).0;
-            let asked_at = match message {
-                Message::AppendResponse(response) if response.epoch == self.view.epoch => response.asked_at(),
+    pub(super) fn note_peer_clock(&mut self, from: NodeId, peer: PeerHealth, sent: &Message, now: Instant) {
+        if let Some(shown) = peer.clock.filter(|_| self.view().membership.contains(from)) {
+            let (now, epoch) = (self.host.clock.moment(now).0, self.view().epoch);
+            let asked_at = match sent {
+                Message::AppendResponse(response) if response.epoch == epoch => response.asked_at(),
                 _ => None,
             };
             self.log_clock.observe_member(from, shown, asked_at.map(|at| now.saturating_sub(at.0)), now);
@@ -68,7 +61,7 @@ impl Replica {
     }
 
     pub(super) fn observe_clock(&mut self, now: Instant) {
-        let (wall, moment) = (self.clock.wall(), self.clock.moment(now).0);
+        let (wall, moment) = (self.host.clock.wall(), self.host.clock.moment(now).0);
         let group = self.identity.group;
         match self.log_clock.observe(wall, moment) {
             None => {}
@@ -78,6 +71,6 @@ impl Replica {
             Some(ClockStep::Accepted(ms)) => warn!(%group, ms, "wall clock was set: following it now"),
             Some(ClockStep::Reverted) => info!(%group, "wall clock change was reverted"),
         }
-        self.metrics.clock_corrected(self.log_clock.correction(wall, moment));
+        self.host.metrics.clock_corrected(self.log_clock.correction(wall, moment));
     }
 }

@@ -11,9 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::copy_forward::Copies;
 use super::error::{ProposeError, ReceiveError};
-use super::held_pulls::HeldPull;
 use super::host::PeerHealth;
-use super::polls::{FilterEvaluated, PropertyFilter};
+use super::polls::{FilterEvaluated, HeldPull, PropertyFilter};
 use super::snapshot_transfer::{TransferEnded, TransferStep};
 use super::snapshots::SnapshotWritten;
 use super::view::Status;

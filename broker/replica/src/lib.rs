@@ -6,21 +6,22 @@
 
 mod actions;
 mod apply;
+mod consensus;
 mod copy_forward;
 mod disk_space;
 mod dispatch;
-mod due_messages;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod group_clock;
-mod held_pulls;
 mod host;
 mod input;
+mod leader_records;
 mod leadership_transfer;
 mod log_retention;
 mod metadata_sync;
 mod polls;
+mod progress;
 mod proposals;
 mod publish;
 mod replica;
@@ -29,21 +30,21 @@ mod settings;
 mod snapshot_transfer;
 mod snapshots;
 mod startup;
+mod state_files;
 mod state_memory;
 mod stored_message;
-mod usage;
-mod versions;
+mod tenure;
 mod view;
 
 pub use error::{LoadError, ProposeError, ReceiveError};
-pub use held_pulls::HeldPull;
 pub use host::{Clock, Host, Job, Jobs, JoinStatus, KnownPeer, Metrics, PeerHealth, Peers, SnapshotTransfer};
 pub use input::{
     Ended, Input, Inputs, OrderError, Poll, Proposal, Seen, StateQuery, Undelivered, order_deadline,
 };
 pub use metadata_sync::{MetadataSync, SyncEvent, SyncStep};
-pub use polls::{PropertyFilter, matches_filter};
+pub use polls::{HeldPull, PropertyFilter, matches_filter};
 pub use proposals::AckTimeouts;
+pub use publish::ReadHandle;
 pub use replica::Replica;
 pub use requested_membership::{ModeKind, RequestedMembership, RequestedMembershipError};
 pub use settings::{
@@ -54,7 +55,7 @@ pub use snapshot_transfer::{
     SnapshotOffer, TransferContent, TransferError, TransferFailure, TransferId, TransferReadError,
     TransferReader, TransferStep,
 };
-pub use startup::{JoiningReplica, ReadHandle, StartError, open};
+pub use startup::{JoiningReplica, StartError, open};
 pub use stored_message::{StoredMessage, detach_body, read_message, read_messages};
 pub use view::{GroupView, Leader, Status};
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::{ElectionRole, Event, MemberView};
+use mainstay_consensus::{Event, MemberView};
 use mainstay_messaging::{Command, FeatureLevel, RetainedSegment, Retention, Trim, trim_point};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Epoch, LogIndex, NodeId};
@@ -23,11 +23,13 @@ pub(super) struct LogRetention {
     /// The last applied batch, if this replica can free disk space only after another record.
     stuck_at: Option<LogIndex>,
     /// Another replica can free disk space only after another record.
-    pub(super) record_requested: bool,
+    record_requested: bool,
     /// The epoch of the last leader whose history was compared with the start of this log.
-    pub(super) verified_in: Option<Epoch>,
+    verified_in: Option<Epoch>,
     /// The log was asked to delete its segments through this batch, and may not have done so yet.
-    pub(super) released_through: LogIndex,
+    released_through: LogIndex,
+    /// The last applied batch with a message that was copied forward, since the start.
+    last_copy: LogIndex,
 }
 
 impl LogRetention {
@@ -39,6 +41,7 @@ impl LogRetention {
             record_requested: false,
             verified_in: None,
             released_through: LogIndex::ZERO,
+            last_copy: LogIndex::ZERO,
         }
     }
 
@@ -46,12 +49,38 @@ impl LogRetention {
     pub(super) const fn deletes_consumed(&self) -> bool {
         self.policy.max_bytes.is_some()
     }
+
+    /// Whether this replica can free disk space only after another record.
+    pub(super) fn needs_record(&self, applied: LogIndex) -> bool {
+        self.stuck_at == Some(applied)
+    }
+
+    pub(super) fn note_peer(&mut self, needs_record: bool) {
+        self.record_requested |= needs_record;
+    }
+
+    pub(super) fn note_copy(&mut self, index: LogIndex) {
+        self.last_copy = index;
+    }
+
+    pub(super) fn has_released_after(&self, index: LogIndex) -> bool {
+        index < self.released_through
+    }
+
+    pub(super) fn log_was_reset(&mut self) {
+        self.released_through = LogIndex::ZERO;
+    }
+
+    /// The start of the log needs no further check in `epoch`. Returns whether it needed one until now.
+    pub(super) fn mark_verified(&mut self, epoch: Epoch) -> bool {
+        self.verified_in.replace(epoch) != Some(epoch)
+    }
 }
 
 impl Replica {
     /// Deletes old messages, truncates the log and writes snapshots, as far as these are due.
     pub(super) fn run_retention(&mut self, now: Instant) {
-        if now < self.retention.next_run || self.fenced.is_some() {
+        if now < self.retention.next_run || self.is_fenced() {
             return;
         }
         self.retention.next_run = now + INTERVAL;
@@ -71,7 +100,7 @@ impl Replica {
     fn trim(&mut self, now: Instant) {
         let policy = &self.retention.policy;
         let unlimited = policy.max_age_ms.is_none() && policy.max_bytes.is_none();
-        if unlimited || !self.view.serving || !self.caught_up || self.applied < self.committed {
+        if unlimited || !self.serves() || self.progress.is_behind() {
             return;
         }
         let (time_of_day, stamp) = (self.earliest_time_of_day(), self.stamp());
@@ -85,7 +114,7 @@ impl Replica {
         let unconsumed = if ignores_consumers { None } else { self.state.unconsumed_from() };
         // The state does not know batches that are not applied yet.
         let through = |policy, unconsumed| {
-            trim_point(policy, &segments, unconsumed, time_of_day).map(|through| through.min(self.applied))
+            trim_point(policy, &segments, unconsumed, time_of_day).map(|through| through.min(self.applied()))
         };
         let (old, large) = (through(&by_age, None), through(&by_size, unconsumed));
         let of_any_age = |through: &LogIndex| self.state.trims(*through);
@@ -94,7 +123,7 @@ impl Replica {
             // A dead letter or delayed message keeps the old segment that holds it, even if it entered its queue in the
             // newest segment. While messages are refused, no newer segment follows, so this one must count as well.
             let is_short = self.refuses_messages();
-            let through = large.map(|through| if is_short { self.applied } else { through });
+            let through = large.map(|through| if is_short { self.applied() } else { through });
             let through = through.filter(|through| self.state.trims_consumed(*through));
             through.map(|through| Command::TrimConsumed(Trim { through }))
         } else {
@@ -111,27 +140,28 @@ impl Replica {
 
     /// The last batch before the first one with a message that is still needed.
     fn unneeded_through(&self) -> LogIndex {
-        self.state.first_needed().map_or(self.applied, LogIndex::prev)
+        self.state.first_needed().map_or(self.applied(), LogIndex::prev)
     }
 
     /// Deletes old segments that are not needed by a message, a restart or a connected follower. A follower that is
     /// further behind gets a snapshot.
     pub(super) fn truncate_log_prefix(&mut self) {
         let covered = if planted(Fault::TruncateUncovered) {
-            Some(self.applied)
+            Some(self.applied())
         } else {
             self.snapshots.truncatable_through()
         };
         let Some(covered) = covered else { return };
         // A transfer that does not fit on the follower's disk can only succeed with a shorter log.
-        let is_sending = self.outgoing_transfers.followers().any(|follower| self.has_space(follower));
-        if self.incoming_transfer.is_some()
-            || (!self.is_short_of_space() && (is_sending || self.has_unreplicated_copies()))
+        let is_sending = self.transfers.followers().any(|follower| self.has_space(follower));
+        if self.is_receiving_snapshot()
+            || (!self.space.is_short() && (is_sending || self.has_unreplicated_copies()))
         {
             return;
         }
         // The core refuses to truncate beyond its commit index, and would then never ask for a snapshot transfer.
-        let through = covered.min(self.unneeded_through()).min(self.replicated_through()).min(self.committed);
+        let covered = covered.min(self.progress.committed());
+        let through = covered.min(self.unneeded_through()).min(self.replicated_through());
         if through >= self.log.first() {
             // Only whole segments are deleted, and never the newest one.
             let segments = self.log.segments();
@@ -145,14 +175,14 @@ impl Replica {
     /// On a follower that has applied a batch of `epoch`: requests a snapshot if the state needs deleted segments. In
     /// mode Async, a failover can lose the record that allowed the deletion.
     pub(super) fn verify_log_start(&mut self, epoch: Epoch, now: Instant) -> Result<(), String> {
-        let is_current = epoch == self.view.epoch && self.applied >= self.committed;
-        if !is_current || self.retention.verified_in.replace(epoch) == Some(epoch) {
+        let is_current = epoch == self.view().epoch && !self.progress.is_behind();
+        if !is_current || !self.retention.mark_verified(epoch) {
             return Ok(());
         }
-        let may_differ = self.view.role != ElectionRole::Leader && self.view.membership.can_lose_commits();
+        let may_differ = !self.consensus.leads() && self.view().membership.can_lose_commits();
         if may_differ && self.state.first_needed().is_some_and(|needed| needed < self.log.first()) {
             warn!(group = %self.identity.group, "the leader retains messages that this log has deleted; resetting it and requesting a snapshot");
-            return self.reset_log_and_state(&LogBase::default(), None, now);
+            return self.reset(&LogBase::default(), None, now);
         }
         Ok(())
     }
@@ -161,28 +191,23 @@ impl Replica {
     /// consumer receives from a full disk, no record follows the first snapshot, so there would be no second one. The
     /// leader therefore writes a record that deletes no message, for itself or for a follower that has asked for it.
     fn write_noop_when_full(&mut self, now: Instant) {
-        let is_stuck = self.is_short_of_space()
-            && self.snapshots.newest_index() == Some(self.applied)
+        let is_stuck = self.space.is_short()
+            && self.snapshots.newest_index() == Some(self.applied())
             && self.snapshot_would_free_segment();
-        self.retention.stuck_at = is_stuck.then_some(self.applied);
+        self.retention.stuck_at = is_stuck.then_some(self.applied());
         let is_needed = std::mem::take(&mut self.retention.record_requested) || is_stuck;
         // If the last record cannot be committed, further ones would only take space.
-        let next = self.core.next_entry().map(|next| next.index);
-        let is_idle = next == Some(self.applied.next()) && self.proposals.is_empty();
-        if is_needed && is_idle && self.view.serving && self.caught_up {
+        let next = self.consensus().next_entry().map(|next| next.index);
+        let is_idle = next == Some(self.applied().next()) && self.proposals.is_empty();
+        if is_needed && is_idle && self.serves() {
             self.proposals.add_internal(vec![Command::Trim(Trim::EXPIRED_IDS)], now);
         }
-    }
-
-    /// Whether this replica can free disk space only after another record.
-    pub(super) fn needs_record(&self) -> bool {
-        self.retention.stuck_at == Some(self.applied)
     }
 
     /// Whether some member lacks messages that were copied forward and committed with a write quorum of one. A failover
     /// could lose these messages if their old records were deleted.
     fn has_unreplicated_copies(&self) -> bool {
-        let last_copy = self.copy_schedule.last;
+        let last_copy = self.retention.last_copy;
         // A full follower keeps its old records until a transfer replaces them, and that transfer has the copies.
         let in_snapshot = self.snapshots.newest_index().is_some_and(|newest| newest >= last_copy);
         let lacks =
@@ -190,33 +215,33 @@ impl Replica {
         // A lost member never gets the copies, and its replacement may have no space for the log that waits for it.
         let is_replaced = |member: &&MemberView| {
             let is_leaving =
-                self.view.change.as_ref().is_some_and(|change| !change.members.contains(&member.id));
-            is_leaving && !self.peers.is_connected(member.id)
+                self.view().change.as_ref().is_some_and(|change| !change.members.contains(&member.id));
+            is_leaving && !self.host.peers.is_connected(member.id)
         };
-        let mut staying = self.view.members.iter().filter(|member| !is_replaced(member));
-        self.view.membership.one_copy_commits() && staying.any(lacks)
+        let mut staying = self.view().members.iter().filter(|member| !is_replaced(member));
+        self.view().membership.one_copy_commits() && staying.any(lacks)
     }
 
-    fn has_space(&self, follower: NodeId) -> bool {
-        self.peer_spaces.get(&follower) != Some(&Space::Exhausted)
+    pub(super) fn has_space(&self, follower: NodeId) -> bool {
+        self.space.of(follower) != Space::Exhausted
     }
 
     /// The last batch that all connected followers have.
     fn replicated_through(&self) -> LogIndex {
-        if self.is_short_of_space() {
-            return self.applied;
+        if self.space.is_short() {
+            return self.applied();
         }
-        let base = self.log.first().prev();
-        let in_reach = |member: &&MemberView| member.matched >= base && self.peers.is_connected(member.id);
+        let (base, members) = (self.log.first().prev(), self.view().members.iter());
+        let in_reach = members.filter(|peer| peer.matched >= base && self.host.peers.is_connected(peer.id));
         // A follower with a full disk cannot append the records that would let it delete something.
-        let followers = self.view.members.iter().filter(in_reach).filter(|member| self.has_space(member.id));
-        followers.map(|member| member.matched).min().unwrap_or(self.applied)
+        let followers = in_reach.filter(|member| self.has_space(member.id));
+        followers.map(|member| member.matched).min().unwrap_or(self.applied())
     }
 
     /// Tells the core that the prefix of the log was truncated.
     fn report_log_start(&mut self, now: Instant) {
         let base = self.log.first().prev();
-        if self.incoming_transfer.is_some() || base <= self.view.base.index {
+        if self.is_receiving_snapshot() || base <= self.view().base.index {
             return;
         }
         if let Ok(base) = self.log.base_at(base) {

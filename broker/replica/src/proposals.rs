@@ -6,13 +6,16 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use mainstay_consensus::View;
 use mainstay_messaging::{Command, FeatureLevel, Fingerprint, Receive};
-use mainstay_record::{BatchBuilder, EntryId, LogIndex, NodeId};
+use mainstay_record::{BatchBuilder, EntryId};
+use tokio::sync::oneshot;
 
 use super::MAX_BATCH_RECORD_BYTES;
 use super::error::ProposeError;
 use super::input::Proposal;
 use super::polls::WaitingPoll;
+use super::progress::Progress;
 
 /// No further proposal joins a batch that has reached this size. A batch of this size is still in the processor's cache
 /// when the log writes it.
@@ -59,40 +62,13 @@ pub struct AckTimeouts {
     pub replicas: Duration,
 }
 
-/// The progress of the log, which tells what a late proposal is waiting for.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LogProgress {
-    pub(crate) persisted: LogIndex,
-    pub(crate) committed: LogIndex,
-    pub(crate) quorum_reachable: bool,
-    /// Set during a leadership transfer, when the leader proposes nothing.
-    pub(crate) transfer_target: Option<NodeId>,
-}
-
-impl LogProgress {
-    /// The timeout of a batch in the log, and the error once it has passed, by what the batch is waiting for.
-    fn missing(self, index: LogIndex, timeouts: AckTimeouts) -> (Duration, ProposeError) {
-        if index <= self.committed {
-            (timeouts.replicas, ProposeError::Deadline)
-        } else if index > self.persisted {
-            (timeouts.flush, ProposeError::FlushTimeout)
-        } else if self.quorum_reachable {
-            (timeouts.replicas, ProposeError::ReplicaTimeout)
-        } else {
-            (timeouts.replicas, ProposeError::TooFewReplicas)
-        }
-    }
-}
-
-#[derive(Default)]
 pub(crate) struct Proposals {
+    timeouts: AckTimeouts,
     waiting: VecDeque<Waiter>,
     pending: VecDeque<Pending>,
-}
-
-enum Lateness {
-    Late,
-    Until(Instant),
+    /// New requests are refused; `drained` fires when all pending ones are answered.
+    draining: bool,
+    drained: Option<oneshot::Sender<()>>,
 }
 
 impl Waiter {
@@ -103,11 +79,12 @@ impl Waiter {
         }
     }
 
-    fn deadline(&self) -> Option<Instant> {
+    /// When this waiter times out if it waits for `limit` at most.
+    fn expiry(&self, limit: Duration) -> Instant {
         match self {
-            Self::Proposal(proposal) => Some(proposal.deadline),
+            Self::Proposal(proposal) => proposal.deadline.min(proposal.since + limit),
             // A receive in the log may have taken messages, so its outcome matters beyond the poll's deadline.
-            Self::Poll { .. } | Self::Internal { .. } => None,
+            Self::Poll { since, .. } | Self::Internal { since, .. } => *since + limit,
         }
     }
 
@@ -135,13 +112,6 @@ impl Waiter {
             Self::Internal { .. } => {}
         }
     }
-
-    /// Whether this waiter, which waits for `limit` at most, has timed out at `now`, or when to check again.
-    fn lateness(&self, now: Instant, limit: Duration) -> Lateness {
-        let at = self.since() + limit;
-        let at = self.deadline().map_or(at, |deadline| deadline.min(at));
-        if at <= now { Lateness::Late } else { Lateness::Until(at) }
-    }
 }
 
 impl AckTimeouts {
@@ -151,6 +121,26 @@ impl AckTimeouts {
 }
 
 impl Proposals {
+    pub(crate) const fn new(timeouts: AckTimeouts) -> Self {
+        Self { timeouts, waiting: VecDeque::new(), pending: VecDeque::new(), draining: false, drained: None }
+    }
+
+    pub(crate) fn drain(&mut self, drained: oneshot::Sender<()>) {
+        (self.draining, self.drained) = (true, Some(drained));
+    }
+
+    pub(crate) fn refusal(&self) -> Option<ProposeError> {
+        self.draining.then_some(ProposeError::ShuttingDown)
+    }
+
+    pub(crate) fn notify_if_drained(&mut self) {
+        if self.is_empty()
+            && let Some(drained) = self.drained.take()
+        {
+            let _ = drained.send(());
+        }
+    }
+
     pub(crate) fn add(&mut self, proposal: Proposal) {
         self.waiting.push_back(Waiter::Proposal(proposal));
     }
@@ -264,11 +254,8 @@ impl Proposals {
     }
 
     /// Records that the batch of these waiters is in the log.
-    pub(crate) fn proposed(&mut self, id: EntryId, waiters: Vec<PlacedWaiter>, timeouts: AckTimeouts) {
-        let early = waiters.iter().map(|placed| {
-            let at = placed.waiter.since() + timeouts.shortest();
-            placed.waiter.deadline().map_or(at, |deadline| deadline.min(at))
-        });
+    pub(crate) fn proposed(&mut self, id: EntryId, waiters: Vec<PlacedWaiter>) {
+        let early = waiters.iter().map(|placed| placed.waiter.expiry(self.timeouts.shortest()));
         if let Some(check_at) = early.min() {
             self.pending.push_back(Pending { id, waiters, check_at });
         }
@@ -284,50 +271,48 @@ impl Proposals {
     }
 
     /// Refuses proposals that have timed out. Returns the receives among them that never came into a batch.
-    pub(crate) fn expire(
-        &mut self,
-        now: Instant,
-        progress: LogProgress,
-        timeouts: AckTimeouts,
-    ) -> Vec<Receive> {
+    pub(crate) fn expire(&mut self, now: Instant, progress: &Progress, view: &View) -> Vec<Receive> {
+        let timeouts = self.timeouts;
         for pending in self.pending.iter_mut().filter(|pending| pending.check_at <= now) {
-            let (limit, error) = progress.missing(pending.id.index, timeouts);
-            let mut check_at = now + timeouts.shortest();
+            // Timeout and error depend on what the batch is waiting for.
+            let (limit, error) = match pending.id.index {
+                index if index <= progress.committed() => (timeouts.replicas, ProposeError::Deadline),
+                index if index > progress.persisted() => (timeouts.flush, ProposeError::FlushTimeout),
+                _ if view.quorum_reachable => (timeouts.replicas, ProposeError::ReplicaTimeout),
+                _ => (timeouts.replicas, ProposeError::TooFewReplicas),
+            };
+            pending.check_at = now + timeouts.shortest();
             for placed in std::mem::take(&mut pending.waiters) {
-                match placed.waiter.lateness(now, limit) {
-                    Lateness::Late => placed.waiter.refuse(error.clone()),
-                    Lateness::Until(at) => {
-                        check_at = check_at.min(at);
-                        pending.waiters.push(placed);
-                    }
+                let expiry = placed.waiter.expiry(limit);
+                if expiry <= now {
+                    placed.waiter.refuse(error.clone());
+                } else {
+                    pending.check_at = pending.check_at.min(expiry);
+                    pending.waiters.push(placed);
                 }
             }
-            pending.check_at = check_at;
         }
-        self.expire_waiting(now, progress, timeouts)
+        self.expire_waiting(now, view)
     }
 
     /// Refuses waiting proposals that have timed out. They were not stored because the disk is behind, too few replicas
     /// are reachable, or leadership is being transferred.
-    fn expire_waiting(&mut self, now: Instant, progress: LogProgress, timeouts: AckTimeouts) -> Vec<Receive> {
-        let (limit, error) = match progress {
-            LogProgress { transfer_target: Some(_), .. } => {
-                (timeouts.replicas, ProposeError::NotLeader { leader: progress.transfer_target })
-            }
-            LogProgress { quorum_reachable: false, .. } => (timeouts.replicas, ProposeError::NoQuorum),
-            LogProgress { .. } => (timeouts.flush, ProposeError::NotTaken),
+    fn expire_waiting(&mut self, now: Instant, view: &View) -> Vec<Receive> {
+        let (limit, error) = match view.transfer_target {
+            leader @ Some(_) => (self.timeouts.replicas, ProposeError::NotLeader { leader }),
+            None if !view.quorum_reachable => (self.timeouts.replicas, ProposeError::NoQuorum),
+            None => (self.timeouts.flush, ProposeError::NotTaken),
         };
         let mut receives = Vec::new();
         for waiter in std::mem::take(&mut self.waiting) {
-            match (waiter.lateness(now, limit), waiter) {
-                (Lateness::Until(_), waiter) => self.waiting.push_back(waiter),
-                (Lateness::Late, waiter) => {
-                    if let Waiter::Poll { waiting, .. } = &waiter {
-                        receives.push(waiting.poll.receive.clone());
-                    }
-                    waiter.refuse(error.clone());
-                }
+            if waiter.expiry(limit) > now {
+                self.waiting.push_back(waiter);
+                continue;
             }
+            if let Waiter::Poll { waiting, .. } = &waiter {
+                receives.push(waiting.poll.receive.clone());
+            }
+            waiter.refuse(error.clone());
         }
         receives
     }

@@ -1,33 +1,35 @@
-//! The replica owns the consensus core, the log, the state machine and all pending requests. Nothing else changes them.
+//! The replica coordinates its parts, each of which owns its state. Nothing but the replica changes them.
 //!
 //! Each step handles all inputs that have arrived, applies a bounded number of committed batches and puts waiting
 //! proposals into batches. It never waits for a batch to commit before it starts the next.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::{Action, Core, Event, StepError, View};
-use mainstay_messaging::{Delivery, Filter, GroupName, LogClock, MAX_UNACKED, Receive, State};
-use mainstay_record::{GroupId, LogIndex, LogPosition, NodeId};
-use mainstay_storage::{Flush, Log, Space, StateFile};
-use tokio::sync::{oneshot, watch};
+use mainstay_consensus::{Config as CoreConfig, Core, Event, LogSummary, Membership, StepError, View};
+use mainstay_messaging::{Filter, LogClock, State};
+use mainstay_record::{BatchKind, GroupId, LogIndex, NodeId};
+use mainstay_storage::{DataFolder, Log};
+use tokio::sync::oneshot;
 use tracing::warn;
 
+use super::consensus::Consensus;
 use super::copy_forward::CopySchedule;
-use super::error::{ProposeError, ReceiveError};
-use super::held_pulls::HeldPulls;
-use super::host::{Clock, Jobs, JoinStatus, Metrics, Peers};
+use super::disk_space::DiskSpace;
+use super::error::ProposeError;
+use super::host::Host;
 use super::input::{Input, Inputs};
-use super::leadership_transfer::{HungDisk, SteppingDown};
+use super::leadership_transfer::Handover;
 use super::log_retention::LogRetention;
-use super::polls::{FilterEvaluations, Polls, PropertyFilter, StateBacklog};
-use super::proposals::{AckTimeouts, LogProgress, Proposals};
+use super::polls::{Polls, PropertyFilter, StateBacklog};
+use super::progress::Progress;
+use super::proposals::Proposals;
 use super::publish::Publisher;
-use super::snapshot_transfer::{IncomingTransfer, OutgoingTransfers, TransferMarker};
+use super::snapshot_transfer::Transfers;
 use super::snapshots::Snapshots;
+use super::startup::JoiningReplica;
+use super::state_files::StateFiles;
 use super::state_memory::StateMemory;
-use super::usage::Usage;
+use super::tenure::Tenure;
 
 /// The replica takes a step at least this often, so that its metrics show that it is alive.
 const MAX_SLEEP: Duration = Duration::from_millis(500);
@@ -38,9 +40,7 @@ const TIMEOUT_CHECK: Duration = Duration::from_millis(20);
 const MAX_UNPERSISTED_BATCHES: u64 = 4;
 /// The leader queues full batches for the disk up to so many bytes. They share one fdatasync.
 const MAX_QUEUED_BYTES: u64 = 16 << 20;
-
-/// Time between two warnings that the same consumer group is blocked by unacknowledged messages.
-const BLOCKED_WARNING: Duration = Duration::from_secs(60);
+const MAX_INFLIGHT_BATCHES: u64 = 256;
 
 /// The identity of this replica.
 #[derive(Debug, Clone, Copy)]
@@ -51,107 +51,93 @@ pub(super) struct Identity {
     pub(super) node: NodeId,
 }
 
-/// The end of this replica's log, including batches that are not written yet.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Tail {
-    pub(super) end: LogPosition,
-}
-
-/// A running member of a broker group. Create one with [`super::JoiningReplica::join`].
+/// A running member of a broker group. Create one with [`JoiningReplica::join`].
 pub struct Replica {
     pub(super) identity: Identity,
+    pub(super) host: Host,
     pub(super) inputs: Inputs,
-    pub(super) clock: Box<dyn Clock>,
-    pub(super) ack_timeouts: AckTimeouts,
-    pub(super) flush: Flush,
-    pub(super) core: Core,
-    /// The core's view as of the last change it reported.
-    pub(super) view: View,
+    pub(super) consensus: Consensus,
     pub(super) log: Log,
-    pub(super) hard_state_file: StateFile,
-    pub(super) integrity_file: StateFile,
-    /// The latest known membership, in case the log loses its own.
-    pub(super) membership_file: StateFile,
-    /// The version of the membership that was last stored in `membership_file` since the start.
-    pub(super) stored_membership_version: u64,
-    pub(super) tail: Tail,
     pub(super) log_clock: LogClock,
+    pub(super) files: StateFiles,
     pub(super) state: State,
-    pub(super) applied: LogIndex,
-    /// The log position behind the last applied batch.
-    pub(super) applied_end: LogPosition,
-    /// Number of batches applied since the start.
-    pub(super) replayed: u64,
-    pub(super) snapshots: Snapshots,
-    pub(super) retention: LogRetention,
-    /// Set while this replica receives log and snapshot from the leader.
-    pub(super) incoming_transfer: Option<IncomingTransfer>,
-    pub(super) marker: TransferMarker,
-    /// Log resets that the writer has not confirmed yet. Until then its events are about the old log.
-    pub(super) pending_resets: u64,
-    /// The latest forced membership.
-    pub(super) forced_membership_file: StateFile,
-    /// Announces the current membership to the other members.
-    pub(super) join_status: watch::Sender<JoinStatus>,
-    /// Number of incoming snapshot transfers since the start.
-    pub(super) transfers_begun: u64,
-    /// Snapshot transfers to followers.
-    pub(super) outgoing_transfers: OutgoingTransfers,
-    pub(super) segment_bytes: u64,
-    pub(super) committed: LogIndex,
-    /// This node leads, and its state includes everything that was committed before its epoch.
-    pub(super) caught_up: bool,
+    pub(super) progress: Progress,
+    pub(super) tenure: Tenure,
+    pub(super) handover: Handover,
     pub(super) proposals: Proposals,
-    /// The record that starts the metadata versions of this leader's epoch is not in the log yet.
-    pub(super) must_raise_version: bool,
-    /// When the last release of due messages was proposed, if it is not applied yet.
-    pub(super) releasing_since: Option<Instant>,
     pub(super) polls: Polls,
-    pub(super) held_pulls: HeldPulls,
-    pub(super) filter_evaluations: FilterEvaluations,
-    pub(super) peers: Box<dyn Peers>,
-    pub(super) jobs: Box<dyn Jobs>,
-    pub(super) publisher: Publisher,
-    pub(super) metrics: Arc<dyn Metrics>,
-    /// Actions of the core that are not executed yet.
-    pub(super) actions: VecDeque<Action>,
-    /// Receives the actions of one core step; empty otherwise.
-    pub(super) scratch: Vec<Action>,
-    /// The last batch that this replica's log writer reported as persisted.
-    pub(super) persisted: LogIndex,
-    /// The last batch that survives a power cut. With flush Async, it lags behind `persisted`.
-    pub(super) durable: LogIndex,
-    /// New requests are refused; `drained` fires when all pending ones are answered.
-    pub(super) draining: bool,
-    pub(super) drained: Option<oneshot::Sender<()>>,
-    /// This leader steps down as soon as no request waits for an outcome.
-    pub(super) stepping_down: Option<SteppingDown>,
-    /// Why this replica is fenced, if it is.
-    pub(super) fenced: Option<Arc<str>>,
-    pub(super) copy_schedule: CopySchedule,
-    pub(super) usage: Usage,
-    pub(super) hung_disk: HungDisk,
-    /// The earliest leadership transfer because of an unreadable log.
-    pub(super) next_unreadable_transfer: Instant,
-    /// When the last warning was logged for each blocked consumer group.
-    pub(super) blocked: foldhash::HashMap<GroupName, Instant>,
-    /// The free space on this replica's disk, as the log last reported it.
-    pub(super) space: Space,
-    /// The free space on the disks of the other replicas, as far as they have reported a change.
-    pub(super) peer_spaces: BTreeMap<NodeId, Space>,
-    /// The free space that a record can rely on: at least this much on this disk and on those of a write quorum.
-    pub(super) group_space: Space,
+    pub(super) snapshots: Snapshots,
+    pub(super) transfers: Transfers,
+    pub(super) retention: LogRetention,
+    pub(super) copies: CopySchedule,
+    pub(super) space: DiskSpace,
     pub(super) memory: StateMemory,
+    pub(super) publisher: Publisher,
+}
+
+impl JoiningReplica {
+    /// Joins the group. The data folder stays locked until the returned [`DataFolder`] is dropped.
+    pub fn join(self, membership: Membership) -> (Replica, DataFolder) {
+        let Self { settings, identity, host, inputs, disk, publisher } = self;
+        let core = CoreConfig {
+            node: identity.node,
+            timing: settings.timing.clone(),
+            seed: host.seed,
+            max_inflight_batches: MAX_INFLIGHT_BATCHES,
+        };
+        let memberships = disk.memberships(&membership);
+        let summary = LogSummary {
+            base: disk.recovered.base.last,
+            last: disk.recovered.last,
+            epochs: disk.recovered.epochs.iter().map(|start| (start.epoch, start.first)).collect(),
+            membership,
+            memberships,
+            forced_membership: disk.forced_membership,
+            integrity: disk.integrity,
+        };
+        let (instant, now, wall) = (host.clock.instant(), host.clock.now(), host.clock.wall());
+        let consensus = Consensus::new(Core::new(core, disk.hard_state, summary, now), now);
+        publisher.set_membership(&consensus.view().membership);
+        let mut progress = Progress::new(settings.flush);
+        progress.log_replaced(disk.recovered.last.index, disk.recovered.end);
+        progress.state_replaced(disk.loaded.applied.index, disk.loaded.end);
+        let files = [disk.hard_state_file, disk.integrity_file, disk.membership_file, disk.forced_file];
+        let mut replica = Replica {
+            identity,
+            host,
+            inputs,
+            consensus,
+            space: DiskSpace::new(disk.log.metrics().space),
+            log: disk.log,
+            log_clock: LogClock::new(disk.recovered.last_timestamp, wall, now.0),
+            files: StateFiles::new(files, disk.marker),
+            state: disk.loaded.state,
+            progress,
+            tenure: Tenure::new(instant, false),
+            handover: Handover::new(settings.timing.election.end, instant),
+            proposals: Proposals::new(settings.ack_timeouts),
+            polls: Polls::default(),
+            snapshots: disk.snapshots,
+            transfers: disk.transfers,
+            retention: LogRetention::new(settings.retention, instant),
+            copies: CopySchedule::new(instant),
+            memory: StateMemory::new(identity.node, settings.state_limit),
+            publisher,
+        };
+        replica.measure_state();
+        replica.refresh_view();
+        (replica, disk.folder)
+    }
 }
 
 impl Replica {
     /// Handles `inputs` and then does all work that has become possible. After [`Input::Stop`], returns the channel to
     /// notify once the replica is closed.
     pub fn step(&mut self, inputs: &mut Vec<Input>) -> Option<oneshot::Sender<()>> {
-        let now = self.clock.instant();
-        self.metrics.stepped(now);
+        let now = self.host.clock.instant();
+        self.host.metrics.stepped(now);
         self.observe_clock(now);
-        if self.clock.moment(now) >= self.core.next_wakeup() {
+        if self.host.clock.moment(now) >= self.consensus().next_wakeup() {
             self.process_event(Event::Tick, now);
         }
         let mut stop = None;
@@ -162,7 +148,7 @@ impl Replica {
             }
         }
         self.apply(now);
-        self.held_pulls.wake(&self.state);
+        self.polls.wake_pulls(&self.state);
         self.update_caught_up();
         self.run_retention(now);
         self.step_down_if_disk_hangs(now);
@@ -172,30 +158,19 @@ impl Replica {
         self.start_polls(now);
         self.propose(now);
         self.expire(now);
-        self.metrics.polls_waiting(self.polls.len());
-        self.metrics.stored_for_later(self.state.delayed_count(), self.state.half_count());
-        if self.proposals.is_empty()
-            && let Some(drained) = self.drained.take()
-        {
-            let _ = drained.send(());
-        }
+        self.host.metrics.polls_waiting(self.polls.len());
+        self.host.metrics.stored_for_later(self.state.delayed_count(), self.state.half_count());
+        self.proposals.notify_if_drained();
         stop
-    }
-
-    /// Passes an event to the core and queues the resulting actions.
-    pub(super) fn step_core(&mut self, event: Event, now: Instant) -> Result<(), StepError> {
-        let answer = self.core.step(event, self.clock.moment(now), &mut self.scratch);
-        self.actions.extend(self.scratch.drain(..));
-        answer
     }
 
     /// Passes an event to the core and executes the resulting actions. Errors are logged, but a conflict between
     /// committed entries fences the replica.
     pub(super) fn process_event(&mut self, event: Event, now: Instant) {
-        if self.fenced.is_some() {
+        if self.is_fenced() {
             return;
         }
-        let answer = self.step_core(event, now);
+        let answer = self.consensus.step(event, self.host.clock.moment(now));
         self.execute(now);
         match answer {
             Ok(()) => {}
@@ -207,7 +182,7 @@ impl Replica {
 
     /// Starts the long polls for which messages are available.
     fn start_polls(&mut self, now: Instant) {
-        if !self.caught_up || self.applied < self.committed || !self.holds_lease(&self.view) {
+        if !self.tenure.is_caught_up() || self.progress.is_behind() || !self.consensus.holds_lease() {
             return;
         }
         let stamp = self.stamp();
@@ -241,12 +216,12 @@ impl Replica {
     /// Puts waiting proposals into batches. Without a reachable write quorum they keep waiting: a proposal that was
     /// never stored can be refused with certainty.
     fn propose(&mut self, now: Instant) {
-        while self.view.quorum_reachable
-            && self.stepping_down.is_none()
-            && (self.proposals.has_waiting() || self.must_raise_version)
+        while self.view().quorum_reachable
+            && !self.handover.is_requested()
+            && (self.proposals.has_waiting() || self.tenure.must_raise_version())
             && self.log_takes_batch(now)
         {
-            let Some(id) = self.core.next_entry() else { return };
+            let Some(id) = self.consensus().next_entry() else { return };
             if !self.fit_messages_to_features(now) {
                 return;
             }
@@ -254,15 +229,10 @@ impl Replica {
             let room = self.room_for_messages();
             self.proposals.refuse_messages(room, &ProposeError::NoSpace);
             let Some((builder, waiters)) = self.proposals.next_batch(room) else { return };
-            let batch = builder.seal(
-                mainstay_record::BatchKind::Data,
-                self.identity.group,
-                id,
-                self.tail.end,
-                self.stamp(),
-            );
-            self.metrics.proposed(&batch);
-            self.proposals.proposed(id, waiters, self.ack_timeouts);
+            let (end, stamp) = (self.progress.end(), self.stamp());
+            let batch = builder.seal(BatchKind::Data, self.identity.group, id, end, stamp);
+            self.host.metrics.proposed(&batch);
+            self.proposals.proposed(id, waiters);
             self.process_event(Event::Propose { batch }, now);
         }
     }
@@ -274,75 +244,54 @@ impl Replica {
 
     /// Number of batches that this leader has proposed and not persisted.
     pub(super) fn unpersisted(&self) -> u64 {
-        self.core.next_entry().map_or(0, |next| next.index.0.saturating_sub(self.persisted.0 + 1))
+        let persisted = self.progress.persisted();
+        self.consensus().next_entry().map_or(0, |next| next.index.0.saturating_sub(persisted.0 + 1))
     }
 
     /// Answers polls and proposals that have timed out.
     fn expire(&mut self, now: Instant) {
-        for poll in self.polls.expired(now) {
-            let _ = poll.reply.send(self.timeout_answer(&poll.receive, now));
-        }
+        self.polls.answer_expired(now, &self.state, &*self.host.metrics);
         if self.proposals.is_empty() {
             return;
         }
-        let progress = LogProgress {
-            persisted: self.persisted,
-            committed: self.committed,
-            quorum_reachable: self.view.quorum_reachable,
-            transfer_target: self.view.transfer_target,
-        };
-        for receive in self.proposals.expire(now, progress, self.ack_timeouts) {
+        for receive in self.proposals.expire(now, &self.progress, self.consensus.view()) {
             self.polls.receive_done(&receive);
         }
     }
 
-    /// The answer to a poll that has timed out: an error if the consumer group is blocked by unacknowledged messages,
-    /// since the consumer would not learn otherwise why nothing arrives.
-    fn timeout_answer(&mut self, receive: &Receive, now: Instant) -> Result<Vec<Delivery>, ReceiveError> {
-        let (group, topic) = (&receive.group, &receive.topic);
-        let queues = self.state.blocked_queues(group.as_str(), topic.as_str());
-        if queues == 0 {
-            return Ok(Vec::new());
-        }
-        self.metrics.blocked();
-        self.blocked.retain(|_, warned| now.duration_since(*warned) < BLOCKED_WARNING);
-        if !self.blocked.contains_key(group) {
-            self.blocked.insert(group.clone(), now);
-            warn!(%group, %topic, queues, "consumer group blocked: {MAX_UNACKED} unacknowledged messages per queue");
-        }
-        Err(ReceiveError::Unacknowledged { queues })
-    }
-
     /// When the next step is due unless an input arrives earlier. `None` if there is work now.
     pub fn next_step(&self) -> Option<Instant> {
-        let is_behind = self.applied < self.committed && self.fenced.is_none();
-        (!is_behind).then(|| self.next_wake(self.clock.instant()))
+        if self.progress.is_behind() && !self.is_fenced() {
+            return None;
+        }
+        let now = self.host.clock.instant();
+        if self.is_fenced() {
+            // A fenced replica does not step its core, so the core's next wakeup may lie in the past.
+            return Some(now + MAX_SLEEP);
+        }
+        let core = self.host.clock.instant_of(self.consensus().next_wakeup(), now, MAX_SLEEP);
+        let poll_due = self.polls.next_due().map(|due| self.instant_of(due, now));
+        let timeouts = (!self.proposals.is_empty()).then(|| now + TIMEOUT_CHECK);
+        let others = [self.polls.next_deadline(), poll_due, self.next_release(now), timeouts];
+        Some(others.into_iter().flatten().fold(core, Instant::min))
     }
 
-    fn next_wake(&self, now: Instant) -> Instant {
-        if self.fenced.is_some() {
-            // A fenced replica does not step its core, so the core's next wakeup may lie in the past.
-            return now + MAX_SLEEP;
-        }
-        let mut wake = self.clock.instant_of(self.core.next_wakeup(), now, MAX_SLEEP);
-        if let Some(deadline) = self.polls.next_deadline() {
-            wake = wake.min(deadline);
-        }
-        if let Some(due) = self.polls.next_due() {
-            wake = wake.min(self.instant_of(due, now));
-        }
-        if let Some(due) = self.next_release(now) {
-            wake = wake.min(due);
-        }
-        if !self.proposals.is_empty() {
-            wake = wake.min(now + TIMEOUT_CHECK);
-        }
-        wake
+    pub(super) const fn view(&self) -> &View {
+        self.consensus.view()
+    }
+
+    pub(super) const fn is_fenced(&self) -> bool {
+        self.consensus.fenced().is_some()
+    }
+
+    /// Whether this replica leads, holds its lease and has applied everything that was committed before its epoch.
+    pub(super) const fn serves(&self) -> bool {
+        self.view().serving && self.tenure.is_caught_up()
     }
 
     /// The consensus core, for the checks of a simulation.
     pub const fn consensus(&self) -> &Core {
-        &self.core
+        self.consensus.core()
     }
 
     /// The state machine, for the checks of a simulation.
@@ -352,7 +301,7 @@ impl Replica {
 
     /// The last applied batch.
     pub const fn applied(&self) -> LogIndex {
-        self.applied
+        self.progress.applied()
     }
 
     /// The last batch that the newest snapshot covers.
@@ -362,7 +311,7 @@ impl Replica {
 
     /// Whether this replica is receiving log and snapshot from the leader.
     pub const fn is_receiving_snapshot(&self) -> bool {
-        self.incoming_transfer.is_some()
+        self.transfers.incoming().is_some()
     }
 
     /// Answers all pending requests and closes the log.

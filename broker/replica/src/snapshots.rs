@@ -7,16 +7,15 @@
 //! may be ahead of the durable log.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_messaging::{Restore, State};
-use mainstay_record::{EntryId, GroupId, LogIndex, LogPosition};
-use mainstay_storage::{LogBase, Snapshot, SnapshotStore};
+use mainstay_messaging::{FrozenState, Restore, State};
+use mainstay_record::{EntryId, LogIndex, LogPosition};
+use mainstay_storage::{LogBase, Recovered, Snapshot, SnapshotError, SnapshotStore};
 use tracing::{info, warn};
 
 use super::input::Input;
-use super::replica::Replica;
+use super::replica::{Identity, Replica};
 
 /// Pause after a failed snapshot.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -64,7 +63,7 @@ pub(super) struct LoadedState {
 }
 
 impl LoadedState {
-    pub(super) fn empty(group: GroupId, groups: u32) -> Self {
+    pub(super) fn empty(Identity { group, groups, .. }: Identity) -> Self {
         Self { state: State::new(group, groups), applied: EntryId::ZERO, end: LogPosition(0) }
     }
 }
@@ -79,31 +78,21 @@ pub(super) struct MissingSnapshot {
 }
 
 impl Snapshots {
-    /// `entry` returns the log's entry at an index, and `first` is the first index of the log.
-    pub(super) fn open(
-        store: SnapshotStore,
-        every: u64,
-        first: LogIndex,
-        entry: impl Fn(LogIndex) -> Option<EntryId>,
-    ) -> Result<Self, mainstay_storage::SnapshotError> {
+    pub(super) fn open(store: SnapshotStore, every: u64, log: &Recovered) -> Result<Self, SnapshotError> {
         let mut usable = store.list()?;
-        let beyond = |snapshot: &Snapshot| snapshot.base.last.index >= first.prev();
-        usable.retain(beyond);
-        let listed = usable.len();
-        usable.retain(|snapshot| entry(snapshot.base.last.index) == Some(snapshot.base.last));
-        let log_was_truncated = usable.len() < listed;
-        let (writing, requested, retry_at, rollbacks) = (false, false, None, 0);
-        let lacks_space = false;
+        usable.retain(|snapshot| snapshot.base.last.index >= log.base.last.index);
+        let (listed, extent) = (usable.len(), log.extent());
+        usable.retain(|snapshot| extent.entry(snapshot.base.last.index) == Some(snapshot.base.last));
         Ok(Self {
             store,
             every,
+            log_was_truncated: usable.len() < listed,
             usable,
-            log_was_truncated,
-            writing,
-            requested,
-            retry_at,
-            lacks_space,
-            rollbacks,
+            writing: false,
+            requested: false,
+            retry_at: None,
+            lacks_space: false,
+            rollbacks: 0,
         })
     }
 
@@ -140,11 +129,11 @@ impl Snapshots {
         &mut self,
         through: LogIndex,
         first: LogIndex,
-        (group, groups): (GroupId, u32),
+        of: Identity,
     ) -> Result<LoadedState, MissingSnapshot> {
         self.usable.retain(|snapshot| snapshot.base.last.index <= through);
         while let Some(snapshot) = self.usable.last() {
-            match restore(&self.store, snapshot, group, groups) {
+            match restore(&self.store, snapshot, of) {
                 Ok(state) => {
                     let base = &snapshot.base;
                     let loaded = LoadedState { state, applied: base.last, end: base.position };
@@ -154,7 +143,7 @@ impl Snapshots {
                     return Ok(loaded);
                 }
                 Err(error) => {
-                    warn!(%group, path = %snapshot.path.display(), error, "skipping a damaged snapshot");
+                    warn!(group = %of.group, path = %snapshot.path.display(), error, "skipping a damaged snapshot");
                     self.usable.pop();
                 }
             }
@@ -163,7 +152,7 @@ impl Snapshots {
             return Err(MissingSnapshot { first });
         }
         self.remove_unusable();
-        Ok(LoadedState::empty(group, groups))
+        Ok(LoadedState::empty(of))
     }
 
     /// Deletes snapshots that are damaged or do not match the log. They would count among the two that are kept.
@@ -220,12 +209,12 @@ impl Snapshots {
     }
 }
 
-fn restore(store: &SnapshotStore, snapshot: &Snapshot, group: GroupId, groups: u32) -> Result<State, String> {
+fn restore(store: &SnapshotStore, snapshot: &Snapshot, of: Identity) -> Result<State, String> {
     let reader = store.reader(snapshot).map_err(|error| error.to_string())?;
     if reader.snapshot().base != snapshot.base {
         return Err("the file holds another snapshot".to_owned());
     }
-    let mut restore = Restore::new(group, groups);
+    let mut restore = Restore::new(of.group, of.groups);
     for chunk in reader.chunks() {
         let chunk = chunk.map_err(|error| error.to_string())?;
         restore.feed(&chunk).map_err(|error| error.to_string())?;
@@ -234,11 +223,7 @@ fn restore(store: &SnapshotStore, snapshot: &Snapshot, group: GroupId, groups: u
 }
 
 /// Writes a frozen state. Blocks on the disk.
-fn write(
-    store: &SnapshotStore,
-    base: LogBase,
-    frozen: mainstay_messaging::FrozenState,
-) -> Result<Snapshot, String> {
+fn write(store: &SnapshotStore, base: LogBase, frozen: FrozenState) -> Result<Snapshot, String> {
     let mut writer = store.write(base).map_err(|error| error.to_string())?;
     for part in frozen.into_parts() {
         writer.write(&part).map_err(|error| error.to_string())?;
@@ -250,8 +235,8 @@ impl Replica {
     /// As [`Self::snapshot_when_due`], but cheap enough for every batch. The search for a segment to free visits all
     /// queues, so it is left to retention while the disk has space.
     pub(super) fn snapshot_after_apply(&mut self, now: Instant) {
-        let unsaved = self.snapshots.bytes_since_newest(self.applied_end);
-        if self.snapshots.requested || unsaved >= self.snapshots.interval() || self.is_short_of_space() {
+        let unsaved = self.snapshots.bytes_since_newest(self.progress.applied_end());
+        if self.snapshots.requested || unsaved >= self.snapshots.interval() || self.space.is_short() {
             self.snapshot_when_due(now);
         }
     }
@@ -259,25 +244,25 @@ impl Replica {
     /// Starts a snapshot when enough was applied since the last one, or when part of the log can be deleted after it.
     pub(super) fn snapshot_when_due(&mut self, now: Instant) {
         if self.snapshots.writing
-            || self.fenced.is_some()
+            || self.is_fenced()
             || self.snapshots.retry_at.is_some_and(|retry_at| now < retry_at)
         {
             return;
         }
-        let unsaved = self.snapshots.bytes_since_newest(self.applied_end);
+        let unsaved = self.snapshots.bytes_since_newest(self.progress.applied_end());
         let newest = self.snapshots.newest_index().unwrap_or(LogIndex::ZERO);
-        if self.durable < newest.min(self.persisted) {
+        if self.progress.may_lose(newest) {
             // The next snapshot would replace the only one that matches the log after a power cut.
             return;
         }
-        let due = (self.snapshots.requested && self.applied > newest)
+        let due = (self.snapshots.requested && self.applied() > newest)
             || unsaved >= self.snapshots.interval()
             || (self.worth_a_snapshot(unsaved) && self.snapshot_would_free_segment());
         if !due {
             return;
         }
         // This must be read now: if the log is truncated while the snapshot is written, it may get another batch here.
-        let base = match self.jobs.blocking(|| self.log.base_at(self.applied)) {
+        let base = match self.host.jobs.blocking(|| self.log.base_at(self.applied())) {
             Ok(base) => base,
             Err(error) => {
                 self.snapshots.retry_at = Some(now + RETRY_AFTER);
@@ -286,14 +271,14 @@ impl Replica {
             }
         };
         (self.snapshots.writing, self.snapshots.requested) = (true, false);
-        if self.durable < self.persisted {
+        if self.progress.may_lose(self.progress.persisted()) {
             self.log.request_flush();
         }
         let (frozen, store) = (self.state.freeze(), self.snapshots.store.clone());
         let (inputs, rollbacks) = (self.inputs.clone(), self.snapshots.rollbacks);
         // The log can only be truncated after the next snapshot, so older snapshots are deleted to make space for it.
         let kept = self.snapshots.usable.last().filter(|_| self.snapshots.lacks_space).cloned();
-        self.jobs.run(Box::new(move || {
+        self.host.jobs.run(Box::new(move || {
             let room = kept.map_or(Ok(()), |kept| store.keep_only(&kept).map_err(|error| error.to_string()));
             let result = room.and_then(|()| write(&store, base, frozen));
             let _ = inputs.send(Input::SnapshotWritten(SnapshotWritten { rollbacks, result }));
@@ -303,7 +288,7 @@ impl Replica {
     /// Whether enough was applied for a snapshot that only serves to truncate the log. On a full disk any amount is
     /// enough, since nothing more can be applied before there is space.
     fn worth_a_snapshot(&self, unsaved: u64) -> bool {
-        unsaved >= self.segment_bytes || (self.is_short_of_space() && unsaved > 0)
+        unsaved >= self.log.segment_bytes() || (self.space.is_short() && unsaved > 0)
     }
 
     pub(super) fn snapshot_written(&mut self, written: SnapshotWritten, now: Instant) {
@@ -321,57 +306,49 @@ impl Replica {
                 self.truncate_log_prefix();
             }
             Some(Err(error)) => {
-                let lacks_space = self.is_short_of_space();
+                let lacks_space = self.space.is_short();
                 let lacked_space = std::mem::replace(&mut self.snapshots.lacks_space, lacks_space);
                 let retries_at_once = lacks_space && !lacked_space;
                 self.snapshots.retry_at = Some(if retries_at_once { now } else { now + RETRY_AFTER });
                 warn!(group = %self.identity.group, error, "cannot write a snapshot");
             }
             // The folder may already have the snapshot that the leader is sending, which must stay.
-            None if self.incoming_transfer.is_some() => {}
-            None => self.jobs.blocking(|| self.snapshots.remove_unusable()),
+            None if self.is_receiving_snapshot() => {}
+            None => self.host.jobs.blocking(|| self.snapshots.remove_unusable()),
         }
     }
 
     /// Rolls the state back to `through` or earlier, since later entries were truncated from the log.
     pub(super) fn rewind(&mut self, through: LogIndex) -> Result<(), String> {
-        self.committed = self.committed.min(through);
-        if self.applied <= through {
+        if !self.progress.uncommit_after(through) {
             return Ok(());
         }
         self.snapshots.rollbacks += 1;
         // The memory may not hold the old state and the loaded one together.
-        self.take_state(LoadedState::empty(self.identity.group, self.identity.groups));
+        self.take_state(LoadedState::empty(self.identity));
         let loaded = match self.load_state(through) {
             Ok(loaded) => loaded,
-            Err(error) if self.view.membership.members().len() > 1 => {
+            Err(error) if self.view().membership.members().len() > 1 => {
                 warn!(group = %self.identity.group, %error,
                     "log truncated below its oldest snapshot; resetting it and requesting a snapshot");
-                return self.reset_log_and_state(&LogBase::default(), None, self.clock.instant());
+                return self.reset(&LogBase::default(), None, self.host.clock.instant());
             }
             Err(error) => return Err(error.to_string()),
         };
         self.take_state(loaded);
-        self.republish_metadata();
-        self.caught_up = false;
+        self.publisher.set_metadata(&self.state);
+        self.tenure.set_caught_up(false);
         Ok(())
     }
 
     /// Loads the newest state that includes nothing after `through` and matches the log.
     pub(super) fn load_state(&mut self, through: LogIndex) -> Result<LoadedState, MissingSnapshot> {
-        let (first, identity) = (self.log.first(), self.identity);
-        let snapshots = &mut self.snapshots;
-        self.jobs.blocking(|| snapshots.load(through, first, (identity.group, identity.groups)))
+        let first = self.log.first();
+        self.host.jobs.blocking(|| self.snapshots.load(through, first, self.identity))
     }
 
     pub(super) fn take_state(&mut self, loaded: LoadedState) {
         self.state = loaded.state;
-        self.applied = loaded.applied.index;
-        self.applied_end = loaded.end;
-    }
-
-    /// Publishes the metadata even if its version is unchanged: after a rollback, a version may mean other content.
-    pub(super) fn republish_metadata(&self) {
-        self.publisher.metadata.store(Arc::new(self.state.metadata()));
+        self.progress.state_replaced(loaded.applied.index, loaded.end);
     }
 }

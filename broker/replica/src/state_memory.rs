@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use mainstay_messaging::{Command, Trim, Wake};
+use mainstay_messaging::{Command, State, Trim, Wake};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Batch, NodeId};
 use tracing::{info, warn};
@@ -24,7 +24,7 @@ const OVERFULL_UNACKED: usize = 256;
 
 /// How much of its limit the state takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum MemoryLevel {
+enum MemoryLevel {
     Enough,
     /// The limit is reached: new messages are refused.
     Full,
@@ -49,7 +49,7 @@ impl MemoryLevel {
 
 #[derive(Debug)]
 pub(super) struct StateMemory {
-    pub(super) own_limit: u64,
+    own_limit: u64,
     /// The limits that other replicas have last reported.
     peer_limits: BTreeMap<NodeId, u64>,
     /// The limit that is in force, and the replica that has it.
@@ -58,7 +58,7 @@ pub(super) struct StateMemory {
     used: u64,
     /// How much the state may have grown since.
     unmeasured: u64,
-    pub(super) level: MemoryLevel,
+    level: MemoryLevel,
 }
 
 impl StateMemory {
@@ -80,6 +80,23 @@ impl StateMemory {
 
     pub(super) fn is_full(&self) -> bool {
         self.level >= MemoryLevel::Full
+    }
+
+    /// Receives are not refused for lack of memory: consumers could not settle expired deliveries, which hold memory.
+    pub(super) fn refuses(&self, command: &Command, state: &State) -> bool {
+        let is_overfull = self.level == MemoryLevel::Overfull;
+        match command {
+            Command::Publish(_) | Command::Resend(_) => self.is_full(),
+            Command::CreateTopic(create) => {
+                is_overfull && !create.name.is_derived() && state.topic(create.name.as_str()).is_none()
+            }
+            Command::AutoCreateGroup(create) => is_overfull && state.group(create.name.as_str()).is_none(),
+            _ => false,
+        }
+    }
+
+    pub(super) const fn own_limit(&self) -> u64 {
+        self.own_limit
     }
 
     pub(super) fn max_unacked(&self) -> Option<usize> {
@@ -114,10 +131,11 @@ impl Replica {
     }
 
     pub(super) fn update_memory_level(&mut self) {
-        let is_peer = |node: NodeId| self.view.membership.contains(node) || self.peers.is_connected(node);
+        let membership = &self.consensus.view().membership;
+        let is_peer = |node: NodeId| membership.contains(node) || self.host.peers.is_connected(node);
         self.memory.peer_limits.retain(|node, _| is_peer(*node));
         // Only a leader hears from all the others, so a follower's knowledge of them may be outdated.
-        let leads = self.view.role == mainstay_consensus::ElectionRole::Leader;
+        let leads = self.consensus.leads();
         let peers = self.memory.peer_limits.iter().filter(|_| leads && !planted(Fault::IgnoreSmallerLimit));
         let own = (self.memory.own_limit, self.identity.node);
         let smaller = peers.map(|(node, limit)| (*limit, *node)).filter(|(limit, _)| *limit < own.0);
@@ -125,7 +143,7 @@ impl Replica {
         let (used, was) = (self.memory.used, self.memory.level);
         let level = MemoryLevel::classify(was, used, limit);
         (self.memory.smallest, self.memory.level) = ((limit, node), level);
-        self.metrics.state_measured(used, limit, self.memory.is_full());
+        self.host.metrics.state_measured(used, limit, self.memory.is_full());
         let group = self.identity.group;
         if was == MemoryLevel::Enough && self.memory.is_full() {
             warn!(%group, used, limit, limit_of = self.name_of(node), "state fills its memory: new messages are refused");
@@ -144,12 +162,12 @@ impl Replica {
     /// The name of the replica whose limit the state has reached.
     pub(super) fn member_short_of_memory(&self) -> Option<String> {
         let (_, node) = self.memory.smallest;
-        self.memory.is_full().then(|| self.peers.member(node).unwrap_or_else(|| node.to_string()))
+        self.memory.is_full().then(|| self.host.peers.member(node).unwrap_or_else(|| node.to_string()))
     }
 
     /// On a leader that refuses messages: proposes to forget the ids that have expired.
     pub(super) fn forget_ids_when_full(&mut self, now: Instant) {
-        let is_current = self.view.serving && self.caught_up && self.applied >= self.committed;
+        let is_current = self.serves() && !self.progress.is_behind();
         if self.memory.is_full() && is_current && self.state.has_expired_ids(self.stamp()) {
             self.proposals.add_internal(vec![Command::Trim(Trim::EXPIRED_IDS)], now);
         }

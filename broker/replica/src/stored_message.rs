@@ -49,13 +49,10 @@ pub fn read_messages(
 }
 
 fn decode(batch: &Batch, record: RecordId, bytes: Option<Bytes>) -> Result<StoredMessage, LoadError> {
+    let original = |publish| StoredMessage { publish, first: record, stored_at: batch.header().timestamp };
     match Command::decode(&bytes.ok_or(LoadError::Missing(record))?) {
-        Ok(Command::Publish(publish)) => {
-            Ok(StoredMessage { publish, first: record, stored_at: batch.header().timestamp })
-        }
-        Ok(Command::Resend(resend)) => {
-            Ok(StoredMessage { publish: resend.message, first: record, stored_at: batch.header().timestamp })
-        }
+        Ok(Command::Publish(publish)) => Ok(original(publish)),
+        Ok(Command::Resend(resend)) => Ok(original(resend.message)),
         Ok(Command::CopyForward(copy)) => {
             let CopyForward { first, stored_at, message, .. } = *copy;
             Ok(StoredMessage { publish: message, first, stored_at })
@@ -66,13 +63,13 @@ fn decode(batch: &Batch, record: RecordId, bytes: Option<Bytes>) -> Result<Store
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use mainstay_messaging::{Encoding, MessageKind, QueueId, TopicName};
     use mainstay_record::{BatchBuilder, BatchKind, EntryId, GroupId, LogPosition};
 
     use super::*;
 
-    fn publish(body: Vec<u8>) -> Command {
+    pub(crate) fn publish(body: Vec<u8>) -> Command {
         Command::Publish(Publish {
             topic: TopicName::new("t").unwrap(),
             queue: QueueId(0),

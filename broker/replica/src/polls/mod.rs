@@ -1,20 +1,27 @@
-//! Long polls that wait for messages, by topic and consumer group.
+//! The consumers that wait for messages: long polls, by topic and consumer group, and held pulls.
 //!
 //! The leader puts a poll into the log, as a receive command, only when the state has messages for it. [`Subscription`]
 //! decides which poll of a consumer group is next.
 
+mod held_pulls;
 mod property_filter;
 mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use mainstay_messaging::{GroupName, Receive, State, TopicName, Wake};
+use mainstay_messaging::{GroupName, MAX_UNACKED, Receive, State, TopicName, Wake};
 use mainstay_record::Timestamp;
+use tracing::warn;
 
-pub(crate) use self::property_filter::{FilterEvaluated, FilterEvaluations};
+pub use self::held_pulls::HeldPull;
+use self::held_pulls::HeldPulls;
+pub(crate) use self::property_filter::FilterEvaluated;
+use self::property_filter::FilterEvaluations;
 pub use self::property_filter::{PropertyFilter, matches_filter};
 use self::subscription::Subscription;
+use super::error::ReceiveError;
+use super::host::Metrics;
 use super::input::Poll;
 
 type Key = (TopicName, GroupName);
@@ -97,10 +104,16 @@ pub(crate) struct Polls {
     arrivals: u64,
     /// Once this many polls wait, those of disconnected clients are removed.
     sweep_at: usize,
+    evaluations: FilterEvaluations,
+    pulls: HeldPulls,
+    /// When the last warning was logged for each blocked consumer group.
+    blocked: foldhash::HashMap<GroupName, Instant>,
 }
 
 /// Fewer polls than this are never swept.
 const MIN_SWEEP: usize = 1024;
+/// Time between two warnings that the same consumer group is blocked by unacknowledged messages.
+const BLOCKED_WARNING: Duration = Duration::from_secs(60);
 
 fn key_of(receive: &Receive) -> Key {
     (receive.topic.clone(), receive.group.clone())
@@ -137,6 +150,20 @@ impl Polls {
         let groups = self.topics.entry(topic.clone()).or_default();
         groups.entry(group.clone()).or_default().requeue(waiting);
         self.woken.insert((topic, group));
+    }
+
+    pub(crate) fn hold(&mut self, pull: HeldPull, state: &State) {
+        self.pulls.add(pull, state);
+    }
+
+    /// Wakes the polls that an applied record concerns. Pulls go on waiting until [`Self::wake_pulls`].
+    pub(crate) fn note_applied(&mut self, wake: Wake<'_>) {
+        self.pulls.note(&wake);
+        self.wake(wake);
+    }
+
+    pub(crate) fn wake_pulls(&mut self, state: &State) {
+        self.pulls.wake(state);
     }
 
     pub(crate) fn wake(&mut self, wake: Wake<'_>) {
@@ -236,7 +263,7 @@ impl Polls {
     }
 
     /// Removes and returns the polls whose deadline has come.
-    pub(crate) fn expired(&mut self, now: Instant) -> Vec<Poll> {
+    fn expired(&mut self, now: Instant) -> Vec<Poll> {
         let mut expired = Vec::new();
         while let Some(entry) = self.deadlines.first_entry()
             && entry.key().0 <= now
@@ -250,19 +277,38 @@ impl Polls {
         expired
     }
 
-    /// Removes and returns all polls, and forgets all receives in flight.
+    /// Answers the polls whose deadline has come. A poll gets an error if its consumer group is blocked by
+    /// unacknowledged messages, since the consumer would not learn otherwise why nothing arrives.
+    pub(crate) fn answer_expired(&mut self, now: Instant, state: &State, metrics: &dyn Metrics) {
+        for Poll { receive: Receive { group, topic, .. }, reply, .. } in self.expired(now) {
+            let queues = state.blocked_queues(group.as_str(), topic.as_str());
+            if queues == 0 {
+                let _ = reply.send(Ok(Vec::new()));
+                continue;
+            }
+            metrics.blocked();
+            self.blocked.retain(|_, warned| now.duration_since(*warned) < BLOCKED_WARNING);
+            if !self.blocked.contains_key(&group) {
+                self.blocked.insert(group.clone(), now);
+                warn!(%group, %topic, queues, "consumer group blocked: {MAX_UNACKED} unacknowledged messages per queue");
+            }
+            let _ = reply.send(Err(ReceiveError::Unacknowledged { queues }));
+        }
+    }
+
+    /// Removes and returns all polls, ends the wait of all pulls, and forgets all receives in flight.
     pub(crate) fn drain(&mut self) -> Vec<Poll> {
         let all = std::mem::take(self);
-        self.arrivals = all.arrivals;
+        (self.arrivals, self.evaluations, self.blocked) = (all.arrivals, all.evaluations, all.blocked);
         let subscriptions = all.topics.into_values().flat_map(BTreeMap::into_values);
         let mut polls: Vec<_> = subscriptions.flat_map(Subscription::into_waiting).collect();
         polls.sort_by_key(|waiting| waiting.arrival);
-        polls.into_iter().map(|waiting| waiting.poll).collect()
+        polls.into_iter().map(|waiting| waiting.poll).chain(self.evaluations.drain()).collect()
     }
 
-    /// Whether there is neither a poll nor a receive in flight.
+    /// Whether there is no poll, no pull and no receive in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.topics.is_empty()
+        self.topics.is_empty() && self.pulls.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -13,14 +13,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mainstay_messaging::sql::{Expression, Properties};
-use mainstay_messaging::{Candidates, Command, Filter, FilterResults, Publish, Receive};
-use mainstay_record::{Batch, LogIndex, RecordId, Timestamp};
+use mainstay_messaging::{Candidates, Filter, FilterResults, Publish, Receive, State};
+use mainstay_record::{Batch, LogIndex, Timestamp};
 use mainstay_storage::{Log, ReadError};
 
 use super::WaitingPoll;
-use crate::error::{ProposeError, ReceiveError};
+use crate::error::ReceiveError;
 use crate::input::{Input, Inputs, Poll};
 use crate::replica::Replica;
+use crate::stored_message::read_message;
 
 /// How many messages the first evaluation reads for each message that the poll asks for.
 const READ_AHEAD: usize = 2;
@@ -86,7 +87,7 @@ impl PropertyFilter {
 
 /// The polls whose filters are being evaluated.
 #[derive(Default)]
-pub(crate) struct FilterEvaluations {
+pub(super) struct FilterEvaluations {
     /// By the id of their evaluation.
     polls: BTreeMap<u64, WaitingPoll>,
     last_id: u64,
@@ -96,7 +97,37 @@ pub(crate) struct FilterEvaluations {
 }
 
 impl FilterEvaluations {
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Poll> + use<> {
+    fn add(&mut self, waiting: WaitingPoll) {
+        self.last_id += 1;
+        self.polls.insert(self.last_id, waiting);
+        self.queue.push_back(self.last_id);
+    }
+
+    /// The next evaluation that may start. It counts as running from here on.
+    fn start(&mut self, state: &State, stamp: Timestamp) -> Option<(u64, Candidates, Criterion)> {
+        while self.running < MAX_EVALUATIONS {
+            let id = self.queue.pop_front()?;
+            if let Some(WaitingPoll { poll, .. }) = self.polls.get(&id)
+                && let Some(filter) = poll.property_filter.clone()
+            {
+                self.running += 1;
+                return Some((
+                    id,
+                    state.candidates(&poll.receive, stamp, filter.read_ahead),
+                    filter.criterion,
+                ));
+            }
+        }
+        None
+    }
+
+    /// Returns the poll of the evaluation, unless it is of an earlier epoch and so answered already.
+    fn finish(&mut self, id: u64) -> Option<WaitingPoll> {
+        self.running -= 1;
+        self.polls.remove(&id)
+    }
+
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = Poll> + use<> {
         self.queue.clear();
         std::mem::take(&mut self.polls).into_values().map(|waiting| waiting.poll)
     }
@@ -116,67 +147,40 @@ struct Report {
     results: Option<FilterResults>,
 }
 
-impl Report {
-    fn send(&self, input: Input) {
-        // If the replica has ended, nobody needs the result.
-        let _ = self.inputs.send(input);
-    }
-}
-
 impl Drop for Report {
     fn drop(&mut self) {
         let results = self.results.take();
-        self.send(Input::FilterEvaluated(FilterEvaluated { id: self.id, results }));
+        // If the replica has ended, nobody needs the result.
+        let _ = self.inputs.send(Input::FilterEvaluated(FilterEvaluated { id: self.id, results }));
     }
 }
 
 impl Replica {
     /// Evaluates the property filter of a poll for which the state has messages.
     pub(crate) fn evaluate_filter(&mut self, waiting: WaitingPoll, stamp: Timestamp) {
-        self.filter_evaluations.last_id += 1;
-        let id = self.filter_evaluations.last_id;
-        self.filter_evaluations.polls.insert(id, waiting);
-        self.filter_evaluations.queue.push_back(id);
+        self.polls.evaluations.add(waiting);
         self.start_evaluations(stamp);
     }
 
     fn start_evaluations(&mut self, stamp: Timestamp) {
-        while self.filter_evaluations.running < MAX_EVALUATIONS
-            && let Some(id) = self.filter_evaluations.queue.pop_front()
-        {
-            if let Some(WaitingPoll { poll, .. }) = self.filter_evaluations.polls.get(&id)
-                && let Some(filter) = poll.property_filter.clone()
-            {
-                let candidates = self.state.candidates(&poll.receive, stamp, filter.read_ahead);
-                self.start_evaluation(id, candidates, filter.criterion);
-            }
+        while let Some((id, candidates, criterion)) = self.polls.evaluations.start(&self.state, stamp) {
+            let mut report = Report { inputs: self.inputs.clone(), id, results: None };
+            let (log, first) = (self.log.clone(), self.log.first());
+            self.host.jobs.run(Box::new(move || {
+                let (results, readable) = evaluate(&log, first, &candidates, &criterion);
+                if !readable {
+                    let _ = report.inputs.send(Input::LogUnreadable);
+                }
+                report.results.replace(results);
+            }));
         }
     }
 
-    fn start_evaluation(&mut self, id: u64, candidates: Candidates, criterion: Criterion) {
-        self.filter_evaluations.running += 1;
-        let mut report = Report { inputs: self.inputs.clone(), id, results: None };
-        let (log, first) = (self.log.clone(), self.log.first());
-        self.jobs.run(Box::new(move || {
-            let (results, readable) = evaluate(&log, first, &candidates, &criterion);
-            if !readable {
-                report.send(Input::LogUnreadable);
-            }
-            report.results.replace(results);
-        }));
-    }
-
     pub(crate) fn filter_evaluated(&mut self, evaluated: FilterEvaluated, now: Instant) {
-        self.filter_evaluations.running -= 1;
+        let waiting = self.polls.evaluations.finish(evaluated.id);
         self.start_evaluations(self.stamp());
-        // Polls of an earlier epoch are answered already.
-        let Some(waiting) = self.filter_evaluations.polls.remove(&evaluated.id) else { return };
-        let refusal = match self.refusal() {
-            Some(error) => Some(error),
-            None if !self.holds_lease(&self.view) => Some(ProposeError::NotServing),
-            None => None,
-        };
-        match (evaluated.results, refusal) {
+        let Some(waiting) = waiting else { return };
+        match (evaluated.results, self.refusal_to_deliver()) {
             (Some(results), None) if !waiting.poll.reply.is_closed() => {
                 let receive = waiting.poll.receive.clone();
                 let receive = Receive { filter: Filter::Evaluated(results), ..receive };
@@ -196,12 +200,7 @@ impl Replica {
 ///
 /// `first` was the first index of the log when the candidates were listed. A message that has left the log since then
 /// was copied forward or deleted. It gets no result, so the next evaluation looks for it again.
-fn evaluate(
-    log: &Log,
-    first: LogIndex,
-    candidates: &Candidates,
-    criterion: &Criterion,
-) -> (FilterResults, bool) {
+fn evaluate(log: &Log, first: LogIndex, candidates: &Candidates, by: &Criterion) -> (FilterResults, bool) {
     let (mut readable, mut bytes) = (true, 0);
     let mut last: Option<Batch> = None;
     let mut results = Vec::with_capacity(candidates.messages.len());
@@ -216,8 +215,8 @@ fn evaluate(
                 bytes += last.as_ref().map_or(0, |batch| batch.bytes().len());
                 readable &= last.is_some();
             }
-            let message = last.as_ref().and_then(|batch| message_of(batch, record));
-            matches = message.is_none_or(|message| criterion.matches(&message));
+            let message = last.as_ref().and_then(|batch| read_message(batch, record).ok());
+            matches = message.is_none_or(|stored| by.matches(&stored.publish));
         }
         results.push((candidate.queue, candidate.offset, matches));
         if bytes >= MAX_BYTES {
@@ -225,15 +224,6 @@ fn evaluate(
         }
     }
     (FilterResults::new(candidates.topic, results), readable)
-}
-
-fn message_of(batch: &Batch, record: RecordId) -> Option<Publish> {
-    match Command::decode(&batch.record(record.slot)?) {
-        Ok(Command::Publish(publish)) => Some(publish),
-        Ok(Command::Resend(resend)) => Some(resend.message),
-        Ok(Command::CopyForward(copy)) => Some(copy.message),
-        _ => None,
-    }
 }
 
 /// Whether the message matches the SQL expression.
@@ -272,12 +262,12 @@ impl Properties for Content<'_> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use mainstay_messaging::{Candidate, Encoding, MessageKind, QueueId, QueueOffset, Revision, TopicName};
-    use mainstay_record::{BatchBuilder, BatchKind, EntryId, Epoch, GroupId, LogPosition};
+    use mainstay_messaging::{Candidate, QueueId, QueueOffset, Revision};
+    use mainstay_record::{BatchBuilder, BatchKind, EntryId, Epoch, GroupId, LogPosition, RecordId};
     use mainstay_storage::{Flush, LogOptions, MemFileSystem};
 
     use super::*;
+    use crate::stored_message::tests::publish;
 
     const GROUP: GroupId = GroupId(0);
 
@@ -294,24 +284,8 @@ mod tests {
         let (log, _) = Log::open_manual(fs, options, Box::new(|_| {})).unwrap();
         let mut position = LogPosition(0);
         for index in 1..=3 {
-            let publish = Publish {
-                topic: TopicName::new("t").unwrap(),
-                queue: QueueId(0),
-                kind: MessageKind::Normal,
-                tag: None,
-                message_id: index.to_string(),
-                keys: Vec::new(),
-                properties: Vec::new(),
-                classic: None,
-                fingerprint: None,
-                trace_context: None,
-                born_at: Timestamp(0),
-                born_host: String::new(),
-                encoding: Encoding::Identity,
-                body: Bytes::from(vec![7; 50_000]),
-            };
             let mut builder = BatchBuilder::default();
-            builder.push_with(|out| Command::Publish(publish).encode(out));
+            builder.push_with(|out| publish(vec![7; 50_000]).encode(out));
             let id = EntryId { epoch: Epoch { number: 1, candidate: 1 }, index: LogIndex(index) };
             let batch = builder.seal(BatchKind::Data, GROUP, id, position, Timestamp(index));
             position = batch.header().end_position();

@@ -7,20 +7,69 @@
 //! durable and installed.
 
 pub(super) mod marker;
-mod reader;
 mod receive;
 mod send;
 
+use std::collections::BTreeMap;
+
 use mainstay_consensus::StepError;
-use mainstay_record::{Epoch, NodeId};
-use mainstay_storage::{LogBase, Snapshot};
+use mainstay_record::{Epoch, LogIndex, NodeId};
+use mainstay_storage::{Log, LogBase, Snapshot};
 use tokio::sync::oneshot;
 
 pub(super) use marker::{TransferMarker, UnfinishedTransfer};
-pub use reader::{TransferContent, TransferReadError, TransferReader};
 pub(super) use receive::IncomingTransfer;
-pub use send::TransferFailure;
-pub(super) use send::{OutgoingTransfers, TransferEnded};
+pub(super) use send::TransferEnded;
+pub use send::{TransferContent, TransferFailure, TransferReadError, TransferReader};
+
+/// The running transfers: at most one from the leader, and at most one to each follower.
+#[derive(Default)]
+pub(super) struct Transfers {
+    incoming: Option<IncomingTransfer>,
+    /// Number of incoming transfers since the start.
+    begun: u64,
+    /// Log resets that the writer has not confirmed yet. Until then its events are about the old log.
+    pending_resets: u64,
+    /// Dropping one cancels it.
+    outgoing: BTreeMap<NodeId, Box<dyn Send>>,
+}
+
+impl Transfers {
+    pub(super) const fn incoming(&self) -> Option<&IncomingTransfer> {
+        self.incoming.as_ref()
+    }
+
+    fn begin(&mut self, offer: SnapshotOffer) -> TransferId {
+        self.begun += 1;
+        self.incoming = Some(IncomingTransfer::new(offer));
+        TransferId(self.begun)
+    }
+
+    /// The incoming transfer, unless a later one has replaced the transfer `id`.
+    fn current(&mut self, id: TransferId) -> Option<&mut IncomingTransfer> {
+        self.incoming.as_mut().filter(|_| id.0 == self.begun)
+    }
+
+    pub(super) fn reset_log(&mut self, log: &Log, base: LogBase, quarantine_after: Option<LogIndex>) {
+        log.reset(base, quarantine_after);
+        self.pending_resets += 1;
+    }
+
+    /// The writer has confirmed a reset. Returns whether the log is now empty and belongs to the core again.
+    pub(super) fn confirm_reset(&mut self) -> bool {
+        self.pending_resets = self.pending_resets.saturating_sub(1);
+        self.pending_resets == 0 && self.incoming.is_none()
+    }
+
+    pub(super) fn followers(&self) -> impl Iterator<Item = NodeId> {
+        self.outgoing.keys().copied()
+    }
+
+    /// Cancels all outgoing transfers, since this node does not lead any more.
+    pub(super) fn stop_sending(&mut self) {
+        self.outgoing.clear();
+    }
+}
 
 /// The log and the snapshot that a leader offers.
 #[derive(Debug, Clone)]

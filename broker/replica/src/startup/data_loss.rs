@@ -11,7 +11,7 @@ use std::sync::Arc;
 use mainstay_consensus::{LogIntegrity, Membership};
 use mainstay_planted::{Fault, planted};
 use mainstay_storage::{
-    DataFolder, FileSystem, FolderError, Log, LogOptions, StateError, StateFile, newest_membership,
+    DataFolder, FileSystem, FolderError, LogOptions, StateError, StateFile, newest_membership,
 };
 
 use super::disk::{Disk, StartError};
@@ -75,23 +75,19 @@ fn one_copy_commits(membership: &Membership) -> bool {
 
 /// Records that an incomplete log may lack acknowledged entries. A replica without others cannot catch up with anyone,
 /// so it accepts the log as it is.
-pub(super) fn record_incomplete_log(
-    file: &mut StateFile,
-    integrity: LogIntegrity,
-    membership: Option<&Membership>,
-    log: &Log,
-) -> Result<LogIntegrity, StateError> {
-    let alone = match membership {
+pub(super) fn record_incomplete_log(disk: &mut Disk) -> Result<(), StateError> {
+    let alone = match &disk.membership {
         Some(membership) => membership.members().len() == 1,
         // A node that was added later has its membership only in the log.
-        None => file.generation() == 0,
+        None => disk.integrity_file.generation() == 0,
     };
     if alone {
         tracing::warn!("log may have lost its tail, and there is no other replica");
-        log.set_complete();
-        return Ok(integrity);
+        disk.log.set_complete();
+    } else {
+        disk.integrity = record_loss(&mut disk.integrity_file, disk.integrity)?;
     }
-    record_loss(file, integrity)
+    Ok(())
 }
 
 /// Stores that this replica may have lost acknowledged entries once more.

@@ -18,8 +18,9 @@ use mainstay_storage::{
 
 use super::data_loss::{self, CopiesElsewhere};
 use crate::input::{Input, Inputs};
+use crate::replica::Identity;
 use crate::settings::Settings;
-use crate::snapshot_transfer::{TransferMarker, UnfinishedTransfer};
+use crate::snapshot_transfer::{TransferMarker, Transfers, UnfinishedTransfer};
 use crate::snapshots::{LoadedState, MissingSnapshot, Snapshots};
 
 /// Why a replica cannot start. Its files are unchanged, except for what the recovery of the log has completed.
@@ -50,24 +51,23 @@ pub enum StartError {
 }
 
 /// The open files of a replica, and what they contain.
-pub(super) struct Disk {
-    pub(super) folder: DataFolder,
-    pub(super) log: Log,
-    /// Log resets that the writer has not confirmed yet.
-    pub(super) pending_resets: u64,
-    pub(super) recovered: Recovered,
-    pub(super) snapshots: Snapshots,
-    pub(super) loaded: LoadedState,
-    pub(super) marker: TransferMarker,
-    pub(super) membership_file: StateFile,
+pub(crate) struct Disk {
+    pub(crate) folder: DataFolder,
+    pub(crate) log: Log,
+    pub(crate) transfers: Transfers,
+    pub(crate) recovered: Recovered,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) loaded: LoadedState,
+    pub(crate) marker: TransferMarker,
+    pub(crate) membership_file: StateFile,
     /// The latest known membership; `None` before the node joined a group.
-    pub(super) membership: Option<Membership>,
-    pub(super) forced_membership_file: StateFile,
-    pub(super) forced_membership: Option<Membership>,
-    pub(super) hard_state_file: StateFile,
-    pub(super) hard_state: HardState,
-    pub(super) integrity_file: StateFile,
-    pub(super) integrity: LogIntegrity,
+    pub(crate) membership: Option<Membership>,
+    pub(crate) forced_file: StateFile,
+    pub(crate) forced_membership: Option<Membership>,
+    pub(crate) hard_state_file: StateFile,
+    pub(crate) hard_state: HardState,
+    pub(crate) integrity_file: StateFile,
+    pub(crate) integrity: LogIntegrity,
 }
 
 impl Disk {
@@ -75,13 +75,14 @@ impl Disk {
     pub(super) fn open(
         settings: &Settings,
         fs: &Arc<dyn FileSystem>,
+        identity: Identity,
         folder: DataFolder,
         inputs: &Inputs,
     ) -> Result<Self, StartError> {
         let file = |name| StateFile::open(Arc::clone(fs), folder.path().join(name));
         let (hard_state_file, mut integrity_file) = (file("granted")?, file("standing")?);
         let (membership_file, marker_file) = (file("membership")?, file("refill")?);
-        let forced_membership_file = file("adopted")?;
+        let forced_file = file("adopted")?;
         let mut integrity = load_integrity(&integrity_file, &folder)?;
         if data_loss::log_is_lost(&**fs, &folder) && !is_alone(&membership_file, &folder)? {
             integrity = data_loss::record_loss(&mut integrity_file, integrity)?;
@@ -111,26 +112,26 @@ impl Disk {
         };
         let hard_state = load_hard_state(&hard_state_file, &folder)?;
         let membership = load_membership(&membership_file, &recovered, &folder)?;
-        let forced_membership = forced_membership_file.load()?;
+        let forced_membership = forced_file.load()?;
         let forced_membership =
             forced_membership.map(|bytes| decode_membership(&bytes, &folder, "adopted")).transpose()?;
         let (marker, transfer) = TransferMarker::open(marker_file).map_err(|error| StartError::Folder {
             path: folder.path().join("refill"),
             problem: error.to_string(),
         })?;
-        let snapshots = open_snapshots(settings, fs, &folder, &recovered)?;
-        let loaded = LoadedState::empty(settings.group, settings.groups);
+        let store = SnapshotStore::open(Arc::clone(fs), folder.path(), settings.group)?;
+        let snapshots = Snapshots::open(store, settings.snapshot_every, &recovered)?;
         let mut disk = Self {
             folder,
             log,
-            pending_resets: 0,
+            transfers: Transfers::default(),
             recovered,
             snapshots,
-            loaded,
+            loaded: LoadedState::empty(identity),
             marker,
             membership_file,
             membership,
-            forced_membership_file,
+            forced_file,
             forced_membership,
             hard_state_file,
             hard_state,
@@ -138,15 +139,9 @@ impl Disk {
             integrity,
         };
         let transfer = disk.abandon_begun_transfer(transfer)?;
-        disk.load_state(settings, transfer)?;
+        disk.load_state(identity, transfer)?;
         if disk.recovered.incomplete {
-            let membership = disk.membership.as_ref();
-            disk.integrity = data_loss::record_incomplete_log(
-                &mut disk.integrity_file,
-                disk.integrity,
-                membership,
-                &disk.log,
-            )?;
+            data_loss::record_incomplete_log(&mut disk)?;
         }
         data_loss::apply_acceptance(&mut disk, &**fs)?;
         Ok(disk)
@@ -200,14 +195,9 @@ impl Disk {
     /// later restart must not reset a log that holds newly acknowledged entries. The leader offers the snapshot again
     /// if it is still needed. Without a matching snapshot, the log is reset. Its tail may still have been waiting for
     /// space in quarantine.
-    fn load_state(
-        &mut self,
-        settings: &Settings,
-        transfer: Option<UnfinishedTransfer>,
-    ) -> Result<(), StartError> {
-        let (group, groups) = (settings.group, settings.groups);
+    fn load_state(&mut self, of: Identity, transfer: Option<UnfinishedTransfer>) -> Result<(), StartError> {
         let first = self.recovered.base.last.index.next();
-        self.loaded = match self.snapshots.load(self.recovered.last.index, first, (group, groups)) {
+        self.loaded = match self.snapshots.load(self.recovered.last.index, first, of) {
             Ok(loaded) => {
                 if transfer.is_some() {
                     self.marker.clear()?;
@@ -219,7 +209,7 @@ impl Disk {
                     Some(transfer) => self.abandon_transfer(transfer, true)?,
                     None => self.discard_log(&error)?,
                 }
-                LoadedState::empty(group, groups)
+                LoadedState::empty(of)
             }
         };
         tracing::info!(through = %self.loaded.applied, "state loaded");
@@ -250,8 +240,7 @@ impl Disk {
     }
 
     fn reset_log(&mut self, quarantine_after: Option<LogIndex>) {
-        self.log.reset(LogBase::default(), quarantine_after);
-        self.pending_resets += 1;
+        self.transfers.reset_log(&self.log, LogBase::default(), quarantine_after);
         self.snapshots.discard();
         let recovered = &mut self.recovered;
         recovered.base = LogBase::default();
@@ -262,7 +251,7 @@ impl Disk {
 
     /// The memberships in the log, with their indexes. None of them counts if `known` is newer, because then the log
     /// has lost its tail.
-    pub(super) fn memberships(&self, known: &Membership) -> Vec<(LogIndex, Membership)> {
+    pub(crate) fn memberships(&self, known: &Membership) -> Vec<(LogIndex, Membership)> {
         let decode = |batch: &Batch| Some((batch.index(), Membership::decode(&batch.record(0)?).ok()?));
         let in_log: Vec<_> = self.recovered.memberships.iter().filter_map(decode).collect();
         let is_newest = in_log.last().is_some_and(|(_, last)| last.version() >= known.version());
@@ -315,17 +304,6 @@ fn open_log(
         "log opened"
     );
     Ok((log, recovered))
-}
-
-fn open_snapshots(
-    settings: &Settings,
-    fs: &Arc<dyn FileSystem>,
-    folder: &DataFolder,
-    recovered: &Recovered,
-) -> Result<Snapshots, StartError> {
-    let store = SnapshotStore::open(Arc::clone(fs), folder.path(), settings.group)?;
-    let (extent, first) = (recovered.extent(), recovered.base.last.index.next());
-    Ok(Snapshots::open(store, settings.snapshot_every, first, |index| extent.entry(index))?)
 }
 
 fn load_hard_state(file: &StateFile, folder: &DataFolder) -> Result<HardState, StartError> {
