@@ -136,7 +136,7 @@ impl Replica {
         let mut builder = BatchBuilder::with_capacity(payload.len() + 4);
         builder.push(payload);
         let stamp = self.minimum_stamp();
-        let batch = builder.seal(kind, self.identity.group, id, self.progress.end(), stamp);
+        let batch = builder.seal(kind, self.identity.group, id, self.progress.at().end, stamp);
         self.queue_event(Event::Propose { batch }, now, "its own batch");
     }
 

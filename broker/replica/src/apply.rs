@@ -9,7 +9,7 @@ use mainstay_storage::Space;
 use super::error::{ProposeError, ReceiveError};
 use super::input::{Poll, Seen, Undelivered};
 use super::polls::WaitingPoll;
-use super::proposals::{PlacedWaiter, Waiter};
+use super::proposals::Waiter;
 use super::replica::Replica;
 
 /// When a message is redelivered whose consumer has disconnected before it got the message.
@@ -24,23 +24,26 @@ impl Replica {
         }
         // The process may have been paused, or the disk slow. Success is reported only if the lease is still held now.
         let lease_held = self.consensus.may_write(&self.consensus().view(self.host.clock.now()));
-        let (next, committed) = (self.applied().next(), self.progress.committed());
-        let applied = self.read(next, committed, STEP_BYTES).and_then(|batches| {
-            batches.iter().try_for_each(|batch| self.apply_batch(batch, now, lease_held))?;
-            Ok(batches.last().map(|batch| batch.id().epoch))
-        });
-        let epoch = match applied {
-            Ok(epoch) => epoch,
-            Err(reason) => return self.fence(&reason),
-        };
-        self.host.metrics.applied(self.applied(), self.progress.committed());
-        self.publisher.set_applied(self.applied());
-        self.measure_state_after_apply();
-        self.publish_metadata();
-        match epoch.map_or(Ok(()), |epoch| self.verify_log_start(epoch, now)) {
+        match self.apply_committed(now, lease_held) {
             Ok(()) => self.snapshot_after_apply(now),
             Err(reason) => self.fence(&reason),
         }
+    }
+
+    fn apply_committed(&mut self, now: Instant, lease_held: bool) -> Result<(), String> {
+        let batches = self.read(self.applied().next(), self.progress.at().committed, STEP_BYTES)?;
+        for batch in &batches {
+            if batch.header().kind == BatchKind::Data {
+                self.apply_data(batch, now, lease_held)?;
+            }
+            self.progress.batch_applied(batch);
+            self.memory.note_applied(batch);
+        }
+        self.host.metrics.applied(self.applied(), self.progress.at().committed);
+        self.publisher.set_applied(self.applied());
+        self.measure_state_after_apply();
+        self.publish_metadata();
+        batches.last().map_or(Ok(()), |last| self.verify_log_start(last.id().epoch, now))
     }
 
     pub(super) fn publish_metadata(&mut self) {
@@ -52,28 +55,13 @@ impl Replica {
 
     /// A leader's state is caught up once it includes everything that was committed before the leader's epoch.
     pub(super) fn update_caught_up(&mut self) {
-        if !self.tenure.is_caught_up() && self.view().serving && self.applied() == self.progress.committed() {
+        let is_current = self.applied() == self.progress.at().committed;
+        if !self.tenure.is_caught_up() && self.view().serving && is_current {
             self.tenure.set_caught_up(true);
             self.raise_features(self.host.clock.instant());
             self.polls.wake(mainstay_messaging::Wake::All);
             self.publish();
         }
-    }
-
-    fn apply_batch(&mut self, batch: &Batch, now: Instant, lease_held: bool) -> Result<(), String> {
-        let header = batch.header();
-        if header.kind == BatchKind::Data {
-            match self.proposals.take(header.id) {
-                Some(waiters) => self.apply_with_waiters(batch, waiters, now, lease_held)?,
-                None if self.tenure.is_caught_up() && !self.polls.is_idle() => {
-                    self.apply_with_waiters(batch, Vec::new(), now, lease_held)?;
-                }
-                None => self.apply_without_waiters(batch)?,
-            }
-        }
-        self.progress.batch_applied(batch);
-        self.memory.note_applied(batch);
-        Ok(())
     }
 
     fn apply_without_waiters(&mut self, batch: &Batch) -> Result<(), String> {
@@ -86,15 +74,13 @@ impl Replica {
         Ok(())
     }
 
-    /// On a leader: wakes long polls and sends each waiter the outcomes of its records.
-    fn apply_with_waiters(
-        &mut self,
-        batch: &Batch,
-        waiters: Vec<PlacedWaiter>,
-        now: Instant,
-        lease_held: bool,
-    ) -> Result<(), String> {
-        let mut waiters = waiters.into_iter().peekable();
+    /// On a leader, also wakes long polls and sends each waiter the outcomes of its records.
+    fn apply_data(&mut self, batch: &Batch, now: Instant, lease_held: bool) -> Result<(), String> {
+        let wakes_polls = self.tenure.is_caught_up() && !self.polls.is_idle();
+        let mut waiters = match self.proposals.take(batch.id()) {
+            None if !wakes_polls => return self.apply_without_waiters(batch),
+            waiters => waiters.into_iter().flatten().peekable(),
+        };
         let mut records = (0..).zip(batch.records());
         while let Some((slot, record)) = records.next() {
             if let Some(placed) = waiters.next_if(|placed| placed.slot == slot) {

@@ -74,14 +74,9 @@ impl DiskSpace {
         (std::mem::replace(&mut self.group, space) != space).then_some(space)
     }
 
-    /// One of `members` whose full disk forbids the change from `old` to them and to `mode`. Once commits need that member,
-    /// retention could not free any space. If they need a full member already, the change may be the remedy.
-    pub(super) fn full_member_blocking(
-        &self,
-        old: &Membership,
-        mode: Mode,
-        members: &[NodeId],
-    ) -> Option<NodeId> {
+    /// One of `members` whose full disk forbids the change from `old` to `members` and `mode`. Once commits need that
+    /// member, retention could not free any space. If commits need a full member already, the change may be the remedy.
+    pub(super) fn blocking_member(&self, old: &Membership, mode: Mode, members: &[NodeId]) -> Option<NodeId> {
         let is_full = |node: &NodeId| self.of(*node) >= Space::Scarce;
         let needs_full = |mode: Mode, voters: &[NodeId]| {
             voters.iter().filter(|node| !is_full(node)).count() < mode.write_quorum(voters.len())

@@ -61,7 +61,7 @@ impl Replica {
         }
         if let Event::ChangeMembership { mode, members } = &event
             && self.view().serving
-            && let Some(node) = self.space.full_member_blocking(&self.view().membership, *mode, members)
+            && let Some(node) = self.space.blocking_member(&self.view().membership, *mode, members)
         {
             return Err(OrderError::DiskFull(node));
         }

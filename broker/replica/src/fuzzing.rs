@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::snapshot_transfer::marker;
 use super::startup::{decode_identity, encode_identity};
+use super::state_files::{decode_marker, encode_marker};
 
 pub fn marker(bytes: Bytes) -> Option<()> {
-    let transfer = marker::decode(bytes)?;
-    assert_eq!(marker::decode(marker::encode(&transfer).into()).as_ref(), Some(&transfer));
+    let transfer = decode_marker(bytes)?;
+    assert_eq!(decode_marker(encode_marker(&transfer).into()).as_ref(), Some(&transfer));
     Some(())
 }
 

@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_messaging::{Command, FeatureLevel, RaiseFeatures, RaiseVersion, ReleaseDue};
+use mainstay_messaging::{Command, FeatureLevel, RaiseFeatures, ReleaseDue};
 use mainstay_planted::{Fault, planted};
 
 use super::error::ProposeError;
@@ -25,14 +25,6 @@ impl Replica {
     /// Whether this node has to raise the metadata version when it becomes leader.
     pub(super) fn needs_version_raise(&self) -> bool {
         self.view().membership.can_lose_commits() || self.progress.flushes_async()
-    }
-
-    /// Adds the raise to the next batch, before all other records.
-    pub(super) fn raise_version(&mut self, now: Instant) {
-        if self.tenure.take_version_raise() {
-            let epoch = u32::try_from(self.view().epoch.number).unwrap_or(u32::MAX);
-            self.proposals.add_internal_first(Command::RaiseVersion(RaiseVersion { epoch }), now);
-        }
     }
 
     /// Refuses commands that an older replica could not apply.
@@ -80,11 +72,9 @@ impl Replica {
 
     /// Proposes the release of due messages.
     pub(super) fn release_due_messages(&mut self, now: Instant) {
-        if planted(Fault::NeverReleaseDue) {
-            return;
-        }
         let in_flight = self.tenure.release_retry().is_some_and(|retry| now < retry);
-        if in_flight || !self.may_release() || self.next_due(now).is_none_or(|due| due > now) {
+        let is_held = in_flight || planted(Fault::NeverReleaseDue);
+        if is_held || !self.may_release() || self.next_due(now).is_none_or(|due| due > now) {
             return;
         }
         self.tenure.release_proposed(now);
@@ -94,10 +84,7 @@ impl Replica {
 
     /// When to propose the next release.
     pub(super) fn next_release(&self, now: Instant) -> Option<Instant> {
-        if !self.may_release() {
-            return None;
-        }
-        self.tenure.release_retry().or_else(|| self.next_due(now))
+        self.may_release().then(|| self.tenure.release_retry().or_else(|| self.next_due(now)))?
     }
 
     /// When the next delayed or half message is due. This is `now` if one is overdue.

@@ -116,7 +116,7 @@ impl Replica {
     /// A leader that cannot write has no way to free space. As a follower, it applies the deletions of another leader.
     pub(super) fn step_down_if_disk_stays_full(&mut self, now: Instant) {
         let is_stuck = self.space.own() == Space::Exhausted && self.unpersisted() > 0;
-        if self.handover.disk_stays_full(is_stuck.then_some(self.progress.persisted()), now)
+        if self.handover.disk_stays_full(is_stuck.then_some(self.progress.at().persisted), now)
             && let Some(to) = self.follower_with_space()
         {
             warn!(group = %self.identity.group, to = self.name_of(to), "disk stays full: transferring leadership");
@@ -128,7 +128,7 @@ impl Replica {
     /// A connected voter that has more of the log on its disk, and space for the commands that free some.
     fn follower_with_space(&self) -> Option<NodeId> {
         let is_fit = |member: &&MemberView| {
-            let is_ahead = member.caught_up && member.matched > self.progress.persisted();
+            let is_ahead = member.caught_up && member.matched > self.progress.at().persisted;
             is_ahead && self.has_space(member.id) && self.is_connected_voter(member)
         };
         self.view().members.iter().filter(is_fit).max_by_key(|member| member.matched).map(|member| member.id)

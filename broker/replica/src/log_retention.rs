@@ -16,10 +16,10 @@ use super::replica::Replica;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The retention policy, and when it is next applied.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LogRetention {
     policy: Retention,
-    next_run: Instant,
+    next_run: Option<Instant>,
     /// The last applied batch, if this replica can free disk space only after another record.
     stuck_at: Option<LogIndex>,
     /// Another replica can free disk space only after another record.
@@ -34,15 +34,7 @@ pub(super) struct LogRetention {
 
 impl LogRetention {
     pub(super) fn new(policy: Retention, now: Instant) -> Self {
-        Self {
-            policy,
-            next_run: now,
-            stuck_at: None,
-            record_requested: false,
-            verified_in: None,
-            released_through: LogIndex::ZERO,
-            last_copy: LogIndex::ZERO,
-        }
+        Self { policy, next_run: Some(now), ..Self::default() }
     }
 
     /// Whether consumed messages may be deleted before they reach the maximum age.
@@ -80,10 +72,10 @@ impl LogRetention {
 impl Replica {
     /// Deletes old messages, truncates the log and writes snapshots, as far as these are due.
     pub(super) fn run_retention(&mut self, now: Instant) {
-        if now < self.retention.next_run || self.is_fenced() {
+        if Some(now) < self.retention.next_run || self.is_fenced() {
             return;
         }
-        self.retention.next_run = now + INTERVAL;
+        self.retention.next_run = Some(now + INTERVAL);
         // Retention depends on the current progress of the followers.
         self.refresh_view();
         self.raise_features(now);
@@ -146,12 +138,8 @@ impl Replica {
     /// Deletes old segments that are not needed by a message, a restart or a connected follower. A follower that is
     /// further behind gets a snapshot.
     pub(super) fn truncate_log_prefix(&mut self) {
-        let covered = if planted(Fault::TruncateUncovered) {
-            Some(self.applied())
-        } else {
-            self.snapshots.truncatable_through()
-        };
-        let Some(covered) = covered else { return };
+        let uncovered = planted(Fault::TruncateUncovered).then(|| self.applied());
+        let Some(covered) = uncovered.or_else(|| self.snapshots.truncatable_through()) else { return };
         // A transfer that does not fit on the follower's disk can only succeed with a shorter log.
         let is_sending = self.transfers.followers().any(|follower| self.has_space(follower));
         if self.is_receiving_snapshot()
@@ -160,7 +148,7 @@ impl Replica {
             return;
         }
         // The core refuses to truncate beyond its commit index, and would then never ask for a snapshot transfer.
-        let covered = covered.min(self.progress.committed());
+        let covered = covered.min(self.progress.at().committed);
         let through = covered.min(self.unneeded_through()).min(self.replicated_through());
         if through >= self.log.first() {
             // Only whole segments are deleted, and never the newest one.

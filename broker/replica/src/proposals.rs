@@ -211,13 +211,10 @@ impl Proposals {
         if room >= MAX_BATCH_RECORD_BYTES as u64 {
             return;
         }
-        let is_too_large = |waiter: &Waiter| {
-            waiter.bytes() as u64 > room
-                && matches!(waiter, Waiter::Proposal(_))
-                && waiter
-                    .commands()
-                    .iter()
-                    .any(|command| matches!(command, Command::Publish(_) | Command::Resend(_)))
+        let is_message = |command: &Command| matches!(command, Command::Publish(_) | Command::Resend(_));
+        let is_too_large = |waiter: &Waiter| match waiter {
+            Waiter::Proposal(send) => send.bytes as u64 > room && send.commands.iter().any(is_message),
+            Waiter::Poll { .. } | Waiter::Internal { .. } => false,
         };
         for waiter in std::mem::take(&mut self.waiting) {
             if is_too_large(&waiter) {
@@ -276,8 +273,8 @@ impl Proposals {
         for pending in self.pending.iter_mut().filter(|pending| pending.check_at <= now) {
             // Timeout and error depend on what the batch is waiting for.
             let (limit, error) = match pending.id.index {
-                index if index <= progress.committed() => (timeouts.replicas, ProposeError::Deadline),
-                index if index > progress.persisted() => (timeouts.flush, ProposeError::FlushTimeout),
+                index if index <= progress.at().committed => (timeouts.replicas, ProposeError::Deadline),
+                index if index > progress.at().persisted => (timeouts.flush, ProposeError::FlushTimeout),
                 _ if view.quorum_reachable => (timeouts.replicas, ProposeError::ReplicaTimeout),
                 _ => (timeouts.replicas, ProposeError::TooFewReplicas),
             };

@@ -122,12 +122,9 @@ impl Replica {
         let leads = self.consensus.leads();
         if led && (!leads || before.epoch != self.view().epoch) {
             let not_leader = ProposeError::NotLeader { leader: self.view().leader };
-            let unknown = if planted(Fault::TellUnknownAsRefused) {
-                not_leader.clone()
-            } else {
-                ProposeError::LeadershipLost
-            };
-            self.proposals.refuse_all(&not_leader, &unknown);
+            let lost = ProposeError::LeadershipLost;
+            let unknown = if planted(Fault::TellUnknownAsRefused) { &not_leader } else { &lost };
+            self.proposals.refuse_all(&not_leader, unknown);
             self.answer_polls(&not_leader);
             self.transfers.stop_sending();
         }
@@ -220,7 +217,7 @@ impl Replica {
             at,
             consensus: Some(self.consensus().view(at)),
             applied: self.applied(),
-            replayed: self.progress.replayed(),
+            replayed: self.progress.at().replayed,
             snapshot: self.snapshots.newest_index(),
             first: self.log.first(),
         }

@@ -35,10 +35,10 @@ use super::tenure::Tenure;
 const MAX_SLEEP: Duration = Duration::from_millis(500);
 /// How often pending requests are checked for timeouts.
 const TIMEOUT_CHECK: Duration = Duration::from_millis(20);
-/// With so many batches on their way to this replica's disk, proposals wait for a full batch. One large batch costs less
-/// than many small ones.
+/// With this many batches on their way to this replica's disk, proposals wait for a full batch. One large batch costs
+/// less than many small ones.
 const MAX_UNPERSISTED_BATCHES: u64 = 4;
-/// The leader queues full batches for the disk up to so many bytes. They share one fdatasync.
+/// The leader queues full batches for the disk up to this many bytes. The batches share one fdatasync.
 const MAX_QUEUED_BYTES: u64 = 16 << 20;
 const MAX_INFLIGHT_BATCHES: u64 = 256;
 
@@ -79,12 +79,8 @@ impl JoiningReplica {
     /// Joins the group. The data folder stays locked until the returned [`DataFolder`] is dropped.
     pub fn join(self, membership: Membership) -> (Replica, DataFolder) {
         let Self { settings, identity, host, inputs, disk, publisher } = self;
-        let core = CoreConfig {
-            node: identity.node,
-            timing: settings.timing.clone(),
-            seed: host.seed,
-            max_inflight_batches: MAX_INFLIGHT_BATCHES,
-        };
+        let (node, timing, seed) = (identity.node, settings.timing.clone(), host.seed);
+        let core = CoreConfig { node, timing, seed, max_inflight_batches: MAX_INFLIGHT_BATCHES };
         let memberships = disk.memberships(&membership);
         let summary = LogSummary {
             base: disk.recovered.base.last,
@@ -225,11 +221,13 @@ impl Replica {
             if !self.fit_messages_to_features(now) {
                 return;
             }
-            self.raise_version(now);
+            if let Some(raise) = self.tenure.take_version_raise(self.view().epoch) {
+                self.proposals.add_internal_first(raise, now);
+            }
             let room = self.room_for_messages();
             self.proposals.refuse_messages(room, &ProposeError::NoSpace);
             let Some((builder, waiters)) = self.proposals.next_batch(room) else { return };
-            let (end, stamp) = (self.progress.end(), self.stamp());
+            let (end, stamp) = (self.progress.at().end, self.stamp());
             let batch = builder.seal(BatchKind::Data, self.identity.group, id, end, stamp);
             self.host.metrics.proposed(&batch);
             self.proposals.proposed(id, waiters);
@@ -244,7 +242,7 @@ impl Replica {
 
     /// Number of batches that this leader has proposed and not persisted.
     pub(super) fn unpersisted(&self) -> u64 {
-        let persisted = self.progress.persisted();
+        let persisted = self.progress.at().persisted;
         self.consensus().next_entry().map_or(0, |next| next.index.0.saturating_sub(persisted.0 + 1))
     }
 
@@ -301,7 +299,7 @@ impl Replica {
 
     /// The last applied batch.
     pub const fn applied(&self) -> LogIndex {
-        self.progress.applied()
+        self.progress.at().applied
     }
 
     /// The last batch that the newest snapshot covers.

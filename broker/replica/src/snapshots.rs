@@ -77,6 +77,8 @@ pub(super) struct MissingSnapshot {
     first: LogIndex,
 }
 
+type LoadResult = Result<LoadedState, MissingSnapshot>;
+
 impl Snapshots {
     pub(super) fn open(store: SnapshotStore, every: u64, log: &Recovered) -> Result<Self, SnapshotError> {
         let mut usable = store.list()?;
@@ -125,12 +127,7 @@ impl Snapshots {
 
     /// Loads the newest intact snapshot that includes nothing after `through`. Without one, returns the empty state if
     /// the log still has its first batch. Reads the disk.
-    pub(super) fn load(
-        &mut self,
-        through: LogIndex,
-        first: LogIndex,
-        of: Identity,
-    ) -> Result<LoadedState, MissingSnapshot> {
+    pub(super) fn load(&mut self, through: LogIndex, first: LogIndex, of: Identity) -> LoadResult {
         self.usable.retain(|snapshot| snapshot.base.last.index <= through);
         while let Some(snapshot) = self.usable.last() {
             match restore(&self.store, snapshot, of) {
@@ -202,9 +199,9 @@ impl Snapshots {
         self.store.clone()
     }
 
-    /// The result of the last snapshot; `None` if the state was rolled back meanwhile.
+    /// Takes the result of the last snapshot, and returns it unless the state was rolled back meanwhile.
     fn finish(&mut self, written: SnapshotWritten) -> Option<Result<Snapshot, String>> {
-        self.writing = false;
+        (self.writing, self.retry_at) = (false, None);
         (written.rollbacks == self.rollbacks).then_some(written.result)
     }
 }
@@ -235,7 +232,7 @@ impl Replica {
     /// As [`Self::snapshot_when_due`], but cheap enough for every batch. The search for a segment to free visits all
     /// queues, so it is left to retention while the disk has space.
     pub(super) fn snapshot_after_apply(&mut self, now: Instant) {
-        let unsaved = self.snapshots.bytes_since_newest(self.progress.applied_end());
+        let unsaved = self.snapshots.bytes_since_newest(self.progress.at().applied_end);
         if self.snapshots.requested || unsaved >= self.snapshots.interval() || self.space.is_short() {
             self.snapshot_when_due(now);
         }
@@ -249,7 +246,7 @@ impl Replica {
         {
             return;
         }
-        let unsaved = self.snapshots.bytes_since_newest(self.progress.applied_end());
+        let unsaved = self.snapshots.bytes_since_newest(self.progress.at().applied_end);
         let newest = self.snapshots.newest_index().unwrap_or(LogIndex::ZERO);
         if self.progress.may_lose(newest) {
             // The next snapshot would replace the only one that matches the log after a power cut.
@@ -271,7 +268,7 @@ impl Replica {
             }
         };
         (self.snapshots.writing, self.snapshots.requested) = (true, false);
-        if self.progress.may_lose(self.progress.persisted()) {
+        if self.progress.may_lose(self.progress.at().persisted) {
             self.log.request_flush();
         }
         let (frozen, store) = (self.state.freeze(), self.snapshots.store.clone());
@@ -292,7 +289,6 @@ impl Replica {
     }
 
     pub(super) fn snapshot_written(&mut self, written: SnapshotWritten, now: Instant) {
-        self.snapshots.retry_at = None;
         match self.snapshots.finish(written) {
             Some(Ok(snapshot)) => {
                 let (through, bytes) = (snapshot.base.last, snapshot.file_bytes);
@@ -342,7 +338,7 @@ impl Replica {
     }
 
     /// Loads the newest state that includes nothing after `through` and matches the log.
-    pub(super) fn load_state(&mut self, through: LogIndex) -> Result<LoadedState, MissingSnapshot> {
+    pub(super) fn load_state(&mut self, through: LogIndex) -> LoadResult {
         let first = self.log.first();
         self.host.jobs.blocking(|| self.snapshots.load(through, first, self.identity))
     }

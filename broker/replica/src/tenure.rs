@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_messaging::GroupName;
+use mainstay_messaging::{Command, GroupName, RaiseVersion};
+use mainstay_record::Epoch;
 
 /// A release that is not applied after this time is proposed again. A duplicate does no harm.
 const RELEASE_RETRY: Duration = Duration::from_secs(2);
@@ -39,9 +40,10 @@ impl Tenure {
         self.must_raise
     }
 
-    /// As [`Self::must_raise_version`], but true at most once.
-    pub(super) fn take_version_raise(&mut self) -> bool {
-        std::mem::take(&mut self.must_raise)
+    /// The record that raises the metadata version, at most once.
+    pub(super) fn take_version_raise(&mut self, epoch: Epoch) -> Option<Command> {
+        let epoch = u32::try_from(epoch.number).unwrap_or(u32::MAX);
+        std::mem::take(&mut self.must_raise).then_some(Command::RaiseVersion(RaiseVersion { epoch }))
     }
 
     pub(super) const fn release_retry(&self) -> Option<Instant> {

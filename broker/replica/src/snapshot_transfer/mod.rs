@@ -6,7 +6,6 @@
 //! a follower that restarts meanwhile starts again with an empty log. The marker is cleared once log and snapshot are
 //! durable and installed.
 
-pub(super) mod marker;
 mod receive;
 mod send;
 
@@ -17,7 +16,6 @@ use mainstay_record::{Epoch, LogIndex, NodeId};
 use mainstay_storage::{Log, LogBase, Snapshot};
 use tokio::sync::oneshot;
 
-pub(super) use marker::{TransferMarker, UnfinishedTransfer};
 pub(super) use receive::IncomingTransfer;
 pub(super) use send::TransferEnded;
 pub use send::{TransferContent, TransferFailure, TransferReadError, TransferReader};

@@ -84,8 +84,7 @@ impl Replica {
             TransferStep::Batches { id, batches, reply } => {
                 let group = self.identity.group;
                 let Some(transfer) = self.transfers.current(id) else {
-                    let _ = reply.send(Err(TransferError::Superseded));
-                    return;
+                    return drop(reply.send(Err(TransferError::Superseded)));
                 };
                 match batches.iter().try_for_each(|batch| transfer.accept(group, batch)) {
                     Ok(()) => {
@@ -220,14 +219,12 @@ impl Replica {
 
     fn end_transfer(&mut self, id: TransferId, snapshot: Snapshot, reply: Reply, now: Instant) {
         let Some(transfer) = self.transfers.current(id) else {
-            let _ = reply.send(Err(TransferError::Superseded));
-            return;
+            return drop(reply.send(Err(TransferError::Superseded)));
         };
         if snapshot.base != transfer.offer.snapshot_base || transfer.last != snapshot.base.last {
             self.abandon_transfer();
-            let _ =
-                reply.send(Err(TransferError::Malformed("log and snapshot do not end with the same entry")));
-            return;
+            let error = TransferError::Malformed("log and snapshot do not end with the same entry");
+            return drop(reply.send(Err(error)));
         }
         if transfer.durable == Some(transfer.last) {
             let _ = reply.send(self.complete_transfer(snapshot, now));

@@ -20,8 +20,9 @@ use super::data_loss::{self, CopiesElsewhere};
 use crate::input::{Input, Inputs};
 use crate::replica::Identity;
 use crate::settings::Settings;
-use crate::snapshot_transfer::{TransferMarker, Transfers, UnfinishedTransfer};
+use crate::snapshot_transfer::Transfers;
 use crate::snapshots::{LoadedState, MissingSnapshot, Snapshots};
+use crate::state_files::{TransferMarker, UnfinishedTransfer};
 
 /// Why a replica cannot start. Its files are unchanged, except for what the recovery of the log has completed.
 #[derive(Debug, thiserror::Error)]
@@ -115,9 +116,8 @@ impl Disk {
         let forced_membership = forced_file.load()?;
         let forced_membership =
             forced_membership.map(|bytes| decode_membership(&bytes, &folder, "adopted")).transpose()?;
-        let (marker, transfer) = TransferMarker::open(marker_file).map_err(|error| StartError::Folder {
-            path: folder.path().join("refill"),
-            problem: error.to_string(),
+        let (marker, mut transfer) = TransferMarker::open(marker_file).map_err(|error| {
+            StartError::Folder { path: folder.path().join("refill"), problem: error.to_string() }
         })?;
         let store = SnapshotStore::open(Arc::clone(fs), folder.path(), settings.group)?;
         let snapshots = Snapshots::open(store, settings.snapshot_every, &recovered)?;
@@ -138,7 +138,7 @@ impl Disk {
             integrity_file,
             integrity,
         };
-        let transfer = disk.abandon_begun_transfer(transfer)?;
+        disk.abandon_if_begun(&mut transfer)?;
         disk.load_state(identity, transfer)?;
         if disk.recovered.incomplete {
             data_loss::record_incomplete_log(&mut disk)?;
@@ -148,20 +148,14 @@ impl Disk {
     }
 
     /// Resets the log if an unfinished transfer has written to it; the leader then starts another one. If the log is
-    /// still the old one, returns the transfer.
-    fn abandon_begun_transfer(
-        &mut self,
-        transfer: Option<UnfinishedTransfer>,
-    ) -> Result<Option<UnfinishedTransfer>, StartError> {
-        let Some(transfer) = transfer else { return Ok(None) };
-        let is_empty = self.recovered.last == EntryId::ZERO;
-        if !is_empty && transfer.log_base.last != self.recovered.base.last {
-            return Ok(Some(transfer));
-        }
+    /// still the old one, the transfer stays in `unfinished`.
+    fn abandon_if_begun(&mut self, unfinished: &mut Option<UnfinishedTransfer>) -> Result<(), StartError> {
+        let (is_empty, base) = (self.recovered.last == EntryId::ZERO, self.recovered.base.last);
+        let has_begun = |transfer: &mut UnfinishedTransfer| is_empty || transfer.log_base.last == base;
+        let Some(transfer) = unfinished.take_if(has_begun) else { return Ok(()) };
         // A plain reset leaves a marker without a base. Its old log has snapshots, which an unfinished transfer lacks.
         let is_old_log = transfer.log_base.last == EntryId::ZERO && self.snapshots.newest_index().is_some();
-        self.abandon_transfer(transfer, is_old_log)?;
-        Ok(None)
+        self.abandon_transfer(transfer, is_old_log)
     }
 
     /// Resets the log of an unfinished transfer. The loss was recorded before the transfer was, unless the log was

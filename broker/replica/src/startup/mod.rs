@@ -19,6 +19,7 @@ use crate::publish::{Publisher, ReadHandle};
 use crate::replica::Identity;
 use crate::settings::Settings;
 
+/// The file with the identity, and its layout.
 const FILE: &str = "node";
 const FORMAT: u8 = 1;
 const FIXED_LEN: usize = 1 + 8 + 4;
