@@ -57,7 +57,7 @@ fn fetch_rocketmq(directory: &Path) -> Result<PathBuf> {
     let _ = fs::remove_dir_all(&jars);
     let mut maven = Command::new("mvn");
     maven.args(["--batch-mode", "--quiet", COPY_JARS, "-DincludeScope=runtime", "--file"]);
-    maven.arg(e2e::repository().join("broker/bench/rocketmq/pom.xml"));
+    maven.arg(e2e::repository().join("e2e/bench/rocketmq/pom.xml"));
     output(maven.arg(format!("-DoutputDirectory={}", jars.display())))?;
     step.done();
     Ok(jars)

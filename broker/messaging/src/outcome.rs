@@ -243,12 +243,8 @@ pub enum Refusal {
 
 impl Refusal {
     /// Refuses a message of type `found` if the topic does not accept it.
-    pub(crate) fn of_kind(topic: &TopicName, expected: TopicKind, found: TopicKind) -> Option<Self> {
-        let accepts = match expected {
-            TopicKind::Mixed => found != TopicKind::Priority,
-            expected => expected == found,
-        };
-        if !accepts {
+    pub fn of_kind(topic: &TopicName, expected: TopicKind, found: TopicKind) -> Option<Self> {
+        if !expected.accepts(found) {
             return Some(Self::WrongKind { topic: topic.clone(), expected, found });
         }
         None

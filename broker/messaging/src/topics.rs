@@ -22,6 +22,11 @@ pub enum TopicKind {
 }
 
 impl TopicKind {
+    /// Whether a topic of this type takes messages of the type `found`.
+    pub fn accepts(self, found: Self) -> bool {
+        if self == Self::Mixed { found != Self::Priority } else { self == found }
+    }
+
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "NORMAL",

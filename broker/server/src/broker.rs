@@ -5,7 +5,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mainstay_admin::{AdminService, ControlService};
+use mainstay_classic::ClassicApi;
+use mainstay_grpc::{Dispatcher, GrpcApi};
+use mainstay_node::config::Config;
+use mainstay_node::host::{self, Clock, GroupHandle, RunningReplica, StartError};
+use mainstay_node::memory::Budget;
+use mainstay_node::metrics::{BrokerMetrics, GroupMetrics, registry};
+use mainstay_node::peers::replication::{Connector, Identity, ReplicationService};
+use mainstay_node::peers::{Cluster, Credentials};
+use mainstay_node::port_limits::PortLimits;
 use mainstay_replica::{DRAIN_TIMEOUT, STEP_DOWN_TIMEOUT};
+use mainstay_service::{Service, sync_metadata};
 use mainstay_storage::{FileSystem, RealFileSystem};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -13,19 +24,10 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::admin::{AdminService, sync_metadata};
-use crate::config::Config;
-use crate::control::ControlService;
-use crate::host::{self, Clock, GroupHandle, RunningReplica, StartError};
-use crate::http::{self, Health};
-use crate::internal;
-use crate::listen::{ClientPort, ListenError, PortLimits, TlsSource};
-use crate::memory::Budget;
-use crate::metrics::{BrokerMetrics, GroupMetrics, registry};
-use crate::peers::replication::{Connector, Identity, ReplicationService};
-use crate::peers::{Cluster, Credentials};
-use crate::rocketmq::classic::ClassicApi;
-use crate::rocketmq::{ClientApi, Dispatcher};
+use crate::front_ends::FrontEnds;
+use crate::http::Health;
+use crate::listen::{ClientPort, ListenError, TlsSource};
+use crate::{http, internal};
 
 /// Why a broker did not start, or cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +43,7 @@ pub enum BrokerError {
 }
 
 /// The broker's ports, bound. They are bound first, so that a broker whose port is in use does not touch its data
-/// folder.
+/// directory.
 #[derive(Debug)]
 pub struct Ports {
     client: ClientPort,
@@ -121,7 +123,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Opens the data folder and starts all services. Needs a multi-threaded tokio runtime.
+    /// Opens the data directory and starts all services. Needs a multi-threaded tokio runtime.
     pub async fn start(config: Config, ports: Ports) -> Result<Self, BrokerError> {
         Self::start_on(config, ports, Arc::new(RealFileSystem)).await
     }
@@ -169,12 +171,22 @@ impl Broker {
         let (stop_clients, stop_rest) = (CancellationToken::new(), CancellationToken::new());
         let group = replica.handle.clone();
         let stop = stop_clients.clone();
-        let api = ClientApi::start(Arc::clone(&config), group.clone(), cluster.clone(), budget, stop);
-        let fs = Arc::clone(&replica.fs);
-        let admin = AdminService::new(Arc::clone(&config), group.clone(), cluster.clone(), api.clone(), fs);
-        let classic = ClassicApi::start(api.clone(), admin.clone());
-        let internal = internal_routes(&config, &replica, admin.clone(), &api, stop_rest.clone())
+        let service = Service::start(
+            Arc::clone(&config),
+            group.clone(),
+            cluster.clone(),
+            budget,
+            Arc::clone(&replica.fs),
+            stop,
+        );
+        let (grpc, classic) = (GrpcApi::start(Arc::clone(&service)), ClassicApi::start(Arc::clone(&service)));
+        let front_ends = Arc::new(FrontEnds { grpc: Arc::clone(&grpc), classic: classic.clone() });
+        let admin = AdminService::new(Arc::clone(&service), group.clone(), front_ends.clone());
+        let internal = internal_routes(&config, &replica, admin.clone(), stop_rest.clone())
+            .add_service(grpc.for_brokers())
             .add_service(classic.for_brokers());
+        let checking =
+            async move { service.transactions.run_checks(&*front_ends.grpc, &front_ends.classic).await };
         let own = identity(&config, &replica);
         let connector = Connector {
             own,
@@ -197,6 +209,7 @@ impl Broker {
             )),
             tokio::spawn(until_stopped(http::serve(http_port, ports.http, health), stop_rest.clone())),
             tokio::spawn(connector.run(replica.addresses.watch())),
+            tokio::spawn(until_stopped(checking, stop_clients.clone())),
         ];
         let syncing = sync_metadata(Arc::clone(&config), group.clone(), cluster);
         tasks.push(tokio::spawn(until_stopped(syncing, stop_rest.clone())));
@@ -207,10 +220,9 @@ impl Broker {
         if let Some(certificate) = config.certificate.clone() {
             tasks.push(tokio::spawn(certificate.reload_on_change(stop_rest.clone())));
         }
-        let dispatcher = Arc::new(Dispatcher::new(&api));
-        let grpc = move |request| dispatcher.answer(request);
-        let classic = move |connection| classic.clone().serve(connection);
-        let clients = tokio::spawn(ports.client.serve(client_port, grpc, classic, stop_clients.clone()));
+        let dispatcher = Arc::new(Dispatcher::new(grpc));
+        let clients =
+            tokio::spawn(ports.client.serve(client_port, dispatcher, classic, stop_clients.clone()));
         Self { group, stopping, stop_clients, stop_rest, clients, tasks, fatal: replica.read_handle.fatal }
     }
 
@@ -313,7 +325,7 @@ fn internal_routes(
     config: &Arc<Config>,
     replica: &RunningReplica,
     admin: AdminService,
-    api: &ClientApi,
+
     stop: CancellationToken,
 ) -> Routes {
     let control = ControlService::new(
@@ -327,10 +339,7 @@ fn internal_routes(
     let (join_status, inputs) = (replica.read_handle.join_status.clone(), replica.inputs.clone());
     let replication =
         ReplicationService::server(own, join_status, inputs, replica.read_handle.snapshots.clone(), stop);
-    Routes::new(replication)
-        .add_service(control.server())
-        .add_service(admin.server())
-        .add_service(api.for_brokers())
+    Routes::new(replication).add_service(control.server()).add_service(admin.server())
 }
 
 async fn log_failure<E: std::fmt::Display>(what: &'static str, serving: impl Future<Output = Result<(), E>>) {

@@ -1,6 +1,6 @@
 //! Fencing by an administrator. The file `fenced` beside the configuration file names brokers, one in each line.
 //!
-//! Invariant: a broker that is named at its start does not open its data folder, and listens only for probes.
+//! Invariant: a broker that is named at its start does not open its data directory, and listens only for probes.
 
 use std::io;
 use std::net::SocketAddr;

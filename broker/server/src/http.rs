@@ -13,20 +13,19 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use mainstay_node::host::{GroupHandle, Role};
+use mainstay_node::metrics::{GroupMetrics, render};
+use mainstay_node::peers::replication::{Directory, Outbox};
 use mainstay_port::{Port, serve_http};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::host::{GroupHandle, Role};
-use crate::metrics::{GroupMetrics, render};
-use crate::peers::replication::{Directory, Outbox};
-
 /// A replica or a disk that makes no progress for this long fails the liveness probe.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// A follower stays ready for this long without a leader. Otherwise only the lost leader's address would remain, and gRPC
-/// waits 20 s for it.
+/// A follower stays ready for this long without a leader. Otherwise only the lost leader's address would remain, and
+/// gRPC waits 20 s for it.
 const FAILOVER_GRACE: Duration = Duration::from_secs(10);
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 

@@ -5,6 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use futures::StreamExt;
+use mainstay_grpc::{MAX_HEADER_BYTES, MAX_RESET_STREAMS};
+use mainstay_node::connection::PeerInfo;
+use mainstay_node::peers::Credentials;
+use mainstay_node::spans;
 use mainstay_port::Port;
 use mainstay_proto::token;
 use tokio::net::TcpListener;
@@ -13,12 +17,9 @@ use tonic::service::interceptor::InterceptorLayer;
 use tonic::service::{Interceptor, Routes};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-
 use tonic::{Request, Status};
 
-use crate::listen::{MAX_HEADER_BYTES, MAX_RESET_STREAMS, PeerInfo, accept};
-use crate::peers::Credentials;
-use crate::spans;
+use crate::listen::accept;
 
 const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
@@ -119,7 +120,7 @@ pub(crate) async fn serve(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Tokens;
+    use mainstay_node::config::Tokens;
 
     fn code(token: Option<&str>, header: Option<&str>) -> Option<tonic::Code> {
         let mut request = Request::new(());

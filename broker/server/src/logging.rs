@@ -5,9 +5,10 @@
 //! SDK.
 
 use clap::ValueEnum;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum LogFormat {
@@ -90,7 +91,7 @@ mod export {
     where
         S: Subscriber + for<'span> LookupSpan<'span>,
     {
-        let path = Targets::new().with_target(mainstay_broker::SPAN_TARGET, LevelFilter::DEBUG);
+        let path = Targets::new().with_target(mainstay_node::spans::TARGET, LevelFilter::DEBUG);
         tracing_opentelemetry::layer().with_tracer(provider.tracer("mainstay-broker")).with_filter(path)
     }
 }

@@ -3,24 +3,40 @@
 mod logging;
 
 use std::fs::OpenOptions;
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::{Args, Parser, Subcommand};
-use mainstay_broker::config::{
-    Administrator, Auth, CLASSIC_ADDRESS_VARIABLE, Config, Listen, MEMBER_VARIABLE, default_classic_listen,
-};
-use mainstay_broker::{Broker, Fence, Ports};
-use mainstay_messaging::{UserName, UserSecret};
+use clap::Args;
+use clap::Parser;
+use clap::Subcommand;
+use mainstay_broker::Broker;
+use mainstay_broker::Fence;
+use mainstay_broker::Ports;
+use mainstay_messaging::UserName;
+use mainstay_messaging::UserSecret;
+use mainstay_node::config::Administrator;
+use mainstay_node::config::Auth;
+use mainstay_node::config::CLASSIC_ADDRESS_VARIABLE;
+use mainstay_node::config::Config;
+use mainstay_node::config::Listen;
+use mainstay_node::config::MEMBER_VARIABLE;
+use mainstay_node::config::default_classic_listen;
 use mainstay_record::GroupId;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::Resource;
+use rustix::process::Rlimit;
+use rustix::process::getrlimit;
+use rustix::process::setrlimit;
+use tokio::signal::unix::Signal;
+use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::signal;
 
 use crate::logging::LogFormat;
 
@@ -45,7 +61,7 @@ const TERMINATION_LOG: &str = "/dev/termination-log";
 #[derive(Debug, Parser)]
 #[command(name = "mainstay-broker", version, about = "The Mainstay message broker")]
 struct Cli {
-    /// Log filter, such as `info` or `mainstay_broker=debug`.
+    /// Log filter, such as `info` or `mainstay=debug`.
     #[arg(long, global = true, env = "RUST_LOG")]
     log: Option<String>,
     #[arg(long, global = true, env = "MAINSTAY_LOG_FORMAT", default_value = "text")]
@@ -313,8 +329,8 @@ impl Signals {
         }
     }
 
-    /// Serves until a signal arrives or the broker is `fenced`. Then stops it gracefully, or at once on a further SIGINT.
-    /// Until the broker has joined its group, `replicated` says whether that will have other members.
+    /// Serves until a signal arrives or the broker is `fenced`. Then stops it gracefully, or at once on a further
+    /// SIGINT. Until the broker has joined its group, `replicated` says whether that will have other members.
     ///
     /// # Errors
     /// When the broker cannot continue.

@@ -12,7 +12,7 @@ const MARK: &str = "is no message";
 
 pub(super) fn check() -> Result<()> {
     let (root, mut found) = (crate::e2e::repository(), Vec::new());
-    for folder in ["broker", "crds", "operator"] {
+    for folder in ["broker", "cli", "crds", "operator"] {
         search(&root.join(folder), &mut found)?;
     }
     ensure!(found.is_empty(), "write these with Display, because people read them:\n{}", found.join("\n"));
@@ -20,10 +20,7 @@ pub(super) fn check() -> Result<()> {
 }
 
 fn search(path: &Path, found: &mut Vec<String>) -> Result<()> {
-    if ["tests", "tests.rs", "benches", "bench", "examples", "planted"]
-        .iter()
-        .any(|name| path.ends_with(name))
-    {
+    if ["tests", "tests.rs", "benches", "examples", "planted"].iter().any(|name| path.ends_with(name)) {
         return Ok(());
     }
     if path.is_dir() {

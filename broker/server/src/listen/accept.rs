@@ -4,6 +4,7 @@
 
 use std::io;
 
+use mainstay_node::connection::Connection;
 use mainstay_port::{Port, Reason, Socket, Visitor};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -11,8 +12,6 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-
-use super::Connection;
 
 /// First byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;

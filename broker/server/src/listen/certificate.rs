@@ -6,13 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use mainstay_node::watched_files::watch_files;
 use rustls::ServerConfig;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use super::tls::{Pem, TlsError, TlsSource};
-use crate::watched_files::watch_files;
 
 pub(super) struct Certificate {
     source: TlsSource,

@@ -2,23 +2,18 @@
 
 mod accept;
 mod certificate;
-mod connection;
-mod http2;
-mod limits;
 mod tls;
-pub(crate) mod unary;
-mod wakeups;
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures::{StreamExt, stream};
-use http::Request;
-use hyper::body::Incoming;
+use mainstay_classic::ClassicApi;
+use mainstay_grpc::Dispatcher;
+use mainstay_node::connection::Network;
 use mainstay_port::Port;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -28,12 +23,6 @@ use tracing::warn;
 use self::certificate::Certificate;
 
 pub(crate) use accept::accept;
-pub(crate) use connection::ConnectionHandle;
-pub use connection::{Connection, Network, PeerInfo};
-pub(crate) use http2::{
-    Answer, DEAD_CONNECTION_TIMEOUT, MAX_HEADER_BYTES, MAX_RESET_STREAMS, Placement, STREAM_WINDOW,
-};
-pub(crate) use limits::PortLimits;
 pub use tls::{TlsError, TlsSource};
 
 /// Time for open calls to finish when the broker stops.
@@ -78,11 +67,11 @@ impl ClientPort {
     }
 
     /// Serves until `stop`. Then open calls have five seconds to finish.
-    pub(crate) async fn serve<Served: Future<Output = ()> + Send + 'static>(
+    pub(crate) async fn serve(
         self,
         port: Port,
-        answer_grpc: impl Fn(Request<Incoming>) -> Answer + Clone + Send + 'static,
-        serve_classic: impl Fn(Connection) -> Served,
+        dispatcher: Arc<Dispatcher>,
+        classic_api: ClassicApi,
         stop: CancellationToken,
     ) {
         let Self { listener, classic, external, certificate } = self;
@@ -102,9 +91,9 @@ impl ClientPort {
         let tasks = TaskTracker::new();
         while let Some(connection) = incoming.next().await {
             if connection.is_http2 {
-                tasks.spawn(http2::serve(connection, answer_grpc.clone(), stop.clone()));
+                tasks.spawn(Arc::clone(&dispatcher).serve(connection));
             } else {
-                tasks.spawn(serve_classic(connection));
+                tasks.spawn(classic_api.clone().serve(connection));
             }
         }
         tasks.close();

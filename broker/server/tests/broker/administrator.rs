@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use mainstay_broker::config::Config;
+use mainstay_node::config::Config;
 use mainstay_proto::rocketmq::{Code, TelemetryCommand};
 
 use crate::client::{Client, code, message};

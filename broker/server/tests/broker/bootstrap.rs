@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::Role;
+use mainstay_node::host::Role;
 use mainstay_proto::control::StatusRequest;
 use mainstay_storage::MemFileSystem;
 

@@ -1,6 +1,6 @@
 //! The configuration file: every mistake is refused with an error that names the wrong key.
 
-use mainstay_broker::config::Config;
+use mainstay_node::config::Config;
 
 const GOOD: &str = r#"
 cluster = "orders"

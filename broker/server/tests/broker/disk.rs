@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::{ProposeError, Role};
 use mainstay_checker::timing;
 use mainstay_messaging::{Command, Publish};
+use mainstay_node::host::{ProposeError, Role};
 use mainstay_storage::{FileSystem, MemFileSystem, Operation, Unsynced};
 
 use crate::support::{

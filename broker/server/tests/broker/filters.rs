@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_broker::host::GroupHandle;
 use mainstay_messaging::sql::Expression;
 use mainstay_messaging::{
     Ack, Command, Delivery, FeatureLevel, Filter, GroupName, MAX_TAG_BYTES, Outcome, Publish, QueueProgress,
     Receive, TopicName,
 };
+use mainstay_node::host::GroupHandle;
 
 use crate::support::{Group, Plan, TIMEOUT, bodies_of, prepare_topic, publish, receive, soon, until};
 

@@ -1,8 +1,8 @@
 //! Membership changes in a serving group: lost volumes, new and removed members, another write quorum, forced
 //! membership.
 
-use mainstay_broker::host::{OrderError, Role};
 use mainstay_consensus::{Membership, Mode, StepError, View};
+use mainstay_node::host::{OrderError, Role};
 use mainstay_proto::replication::HelloRequest;
 use mainstay_record::{BatchKind, NodeId};
 use mainstay_storage::MemFileSystem;

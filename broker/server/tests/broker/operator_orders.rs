@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mainstay_broker::host::{ProposeError, Role};
 use mainstay_messaging::{Command, DeleteTopic, TopicName};
+use mainstay_node::host::{ProposeError, Role};
 use mainstay_proto::control::republish_quarantine_response::Content;
 use mainstay_proto::control::{
     CampaignRequest, GrantLeaseRequest, PromoteRequest, RepublishQuarantineRequest, RepublishSummary,

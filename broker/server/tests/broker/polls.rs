@@ -2,10 +2,10 @@
 
 use std::task::Poll;
 
-use mainstay_broker::host::{ProposeError, ReceiveError};
 use mainstay_messaging::{
     Command, CreateGroup, DeliveryOrder, GroupName, Receive, RetryPolicy, StartPosition,
 };
+use mainstay_node::host::{ProposeError, ReceiveError};
 
 use crate::support::{Group, Plan, Stall, bodies_of, prepare_topic, receive, send, soon, until};
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::{ProposeError, Role};
 use mainstay_checker::timing;
 use mainstay_consensus::ElectionRole;
 use mainstay_messaging::Outcome;
+use mainstay_node::host::{ProposeError, Role};
 use mainstay_record::{BatchKind, LogIndex};
 use mainstay_replica::STEP_DOWN_TIMEOUT;
 use tokio::task::JoinHandle;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mainstay_broker::host::Role;
 use mainstay_consensus::Mode;
+use mainstay_node::host::Role;
 use mainstay_proto::control::{
     BrokerAddress, ChangeMembershipRequest, GroupAddresses, Mode as WireMode, OrderResponse,
     SetAddressesRequest, StatusRequest,

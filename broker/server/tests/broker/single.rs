@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::{ProposeError, ReceiveError};
 use mainstay_messaging::{Ack, Command, GroupName, Outcome, QueueOffset, Refusal, TopicName};
+use mainstay_node::host::{ProposeError, ReceiveError};
 use mainstay_record::{BatchBuilder, BatchKind, EntryId, GroupId};
 use mainstay_storage::{FileSystem, Flush, Log, LogOptions, Recovered, TailFate};
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::GroupHandle;
 use mainstay_messaging::{Ack, Command, GroupName, Outcome, PublishTarget, QueueId, QueueOffset, TopicName};
+use mainstay_node::host::GroupHandle;
 use mainstay_record::{GroupId, LogIndex};
 use mainstay_storage::{FileSystem, Snapshot, SnapshotStore, Unsynced};
 

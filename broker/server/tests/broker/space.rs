@@ -3,12 +3,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use mainstay_broker::host::{ProposeError, Role};
 use mainstay_consensus::Mode;
 use mainstay_messaging::{
     Ack, Command, CreateTopic, DeadLetter, DeleteTopic, GroupName, Outcome, QueueCount, Receive, TopicKind,
     TopicName,
 };
+use mainstay_node::host::{ProposeError, Role};
 use mainstay_proto::control::{Disk, StatusRequest};
 use mainstay_proto::rocketmq::Code;
 

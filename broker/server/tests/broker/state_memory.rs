@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mainstay_broker::host::{GroupHandle, ProposeError};
 use mainstay_messaging::{
     Ack, ChangeInvisible, Command, CreateTopic, Publish, QueueCount, TopicKind, TopicName,
 };
+use mainstay_node::host::{GroupHandle, ProposeError};
 use mainstay_proto::control::StatusRequest;
 
 use crate::server::read_metric;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstay_broker::fuzzing;
 use mainstay_consensus::{
     Action, Append, AppendHeader, AppendResponse, Config, Core, Event, HardState, LogIntegrity, LogSummary,
     Membership, Message, Mode, Moment, Order, TimeoutNow, Timing, VoteRequest, VoteResponse,
 };
+use mainstay_node::fuzzing;
 use mainstay_record::{
     BatchBuilder, BatchKind, EntryId, Epoch, GroupId, LogIndex, LogPosition, NodeId, Timestamp,
 };

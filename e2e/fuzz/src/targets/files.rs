@@ -1,7 +1,7 @@
 //! Text files: the configuration of a broker, and the history files for the checker.
 
-use mainstay_broker::config::Config;
 use mainstay_checker::{History, check};
+use mainstay_node::config::Config;
 
 pub(super) fn configuration(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);

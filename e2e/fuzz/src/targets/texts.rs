@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use mainstay_broker::fuzzing;
+use mainstay_grpc::fuzzing;
 use mainstay_messaging::sql::{Expression, Properties, SqlError, SqlProblem};
 use mainstay_messaging::{
     Command, Grant, GroupName, Outcome, PublishTarget, RecallHandle, ReceiptHandle, Rights, State, TopicName,

@@ -1,6 +1,6 @@
 //! The external port serves both protocols, and its clients get other addresses in their routes.
 
-use mainstay_broker::config::Config;
+use mainstay_node::config::Config;
 use mainstay_proto::rocketmq::Code;
 
 use super::*;

@@ -11,6 +11,7 @@ mod external;
 mod failover;
 mod offsets;
 mod producers;
+mod same_rules;
 mod strangers;
 
 use std::net::SocketAddr;

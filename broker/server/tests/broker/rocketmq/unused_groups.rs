@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_broker::config::Config;
 use mainstay_messaging::{Command, Trim};
+use mainstay_node::config::Config;
 
 use crate::client::{SHORT, ids, message, polling};
 use crate::server;

@@ -6,10 +6,10 @@ mod stalls;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use mainstay_broker::config::{BrokerGroup, Config, Listen, Member};
-use mainstay_broker::host::GroupHandle;
 use mainstay_broker::{Addresses, Broker, Ports};
 use mainstay_messaging::{Command, CreateTopic, Outcome, QueueCount, TopicKind, TopicName};
+use mainstay_node::config::{BrokerGroup, Config, Listen, Member};
+use mainstay_node::host::GroupHandle;
 use mainstay_proto::control::{BrokerAddress, Departure, GroupAddresses, SetAddressesRequest};
 use mainstay_record::GroupId;
 use md5::{Digest, Md5};

@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use mainstay_broker::host::Role;
 use mainstay_consensus::Mode;
 use mainstay_messaging::{
     Ack, Command, CreateTopic, GroupName, MessageKind, Outcome, Publish, QueueCount, QueueId, ResetGroup,
     ResetTo, TopicKind, TopicName,
 };
+use mainstay_node::host::Role;
 use mainstay_record::{LogIndex, Timestamp};
 use mainstay_storage::{FileSystem, LogBase, MemFileSystem, TailFate};
 

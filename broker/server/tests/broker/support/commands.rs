@@ -1,12 +1,12 @@
 //! Commands for the topic `orders` and others, and helpers that send and read messages through one node.
 
 use bytes::Bytes;
-use mainstay_broker::host::GroupHandle;
 use mainstay_messaging::{
     Command, CreateGroup, CreateTopic, Delivery, DeliveryOrder, Encoding, Filter, GroupName, MessageKind,
     Outcome, Publish, QueueCount, QueueId, QueueOffset, QueueSelection, Receive, RetryPolicy, StartPosition,
     TopicKind, TopicName,
 };
+use mainstay_node::host::GroupHandle;
 use mainstay_record::Timestamp;
 
 use super::{soon, until};

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_broker::host::{GroupView, Role};
 use mainstay_consensus::ElectionRole;
 use mainstay_messaging::{Command, Outcome};
+use mainstay_node::host::{GroupView, Role};
 
 use super::{Group, SHORT_LEASE, TIMEOUT, bodies, create_group, create_topic, publish, soon, until};
 

@@ -16,9 +16,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_broker::config::Config;
-use mainstay_broker::host::{GroupHandle, GroupView, Status};
 use mainstay_broker::{Addresses, Broker, BrokerError, Ports};
+use mainstay_node::config::Config;
+use mainstay_node::host::{GroupHandle, GroupView, Status};
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::replication::replication_client::ReplicationClient;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstay_broker::config::Config;
+use mainstay_node::config::Config;
 
 use super::TIMEOUT;
 

@@ -1,7 +1,7 @@
 //! Authentication in tests: a broker that requires credentials, its administrator, and users.
 
-use mainstay_broker::config::{Administrator, Auth, Config};
 use mainstay_messaging::{ChangeUser, Command, CreateUser, DeleteUser, Rights, UserName, UserSecret};
+use mainstay_node::config::{Administrator, Auth, Config};
 
 use crate::client::Client;
 use crate::server::Server;

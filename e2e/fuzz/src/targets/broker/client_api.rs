@@ -4,8 +4,8 @@
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use mainstay_broker::config::{Administrator, Auth, Config};
 use mainstay_messaging::{UserName, UserSecret};
+use mainstay_node::config::{Administrator, Auth, Config};
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::*;
 use mainstay_proto::signature::sign;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, BufMut, Bytes};
-use mainstay_broker::config::{Config, Listen};
 use mainstay_broker::{Broker, Ports};
+use mainstay_node::config::{Config, Listen};
 use mainstay_storage::MemFileSystem;
 use tokio::runtime::Runtime;
 use tonic::client::Grpc;

@@ -1,0 +1,102 @@
+//! Resolves the topics, consumer groups and queues that a request names, and checks its user's right to them.
+//!
+//! Consumer groups and retry topics are created when they are first named, the trace topic when it is first used.
+
+use mainstay_messaging::classic::{MAX_CLIENT_BYTES, TopicQueue};
+use mainstay_messaging::{
+    Action, ConsumerGroup, DeliveryOrder, GroupName, QueueId, Resource, Topic, TopicKind, TopicName,
+};
+use mainstay_remoting::body::MessageQueue;
+use mainstay_remoting::request::GET_ROUTEINFO_BY_TOPIC;
+use mainstay_remoting::{WireError, response};
+
+use crate::exchange::{Failure, Request, reject};
+use crate::{ClassicApi, access};
+
+pub(crate) async fn topic(
+    api: &ClassicApi,
+    request: &Request,
+    name: &str,
+    action: Action,
+) -> Result<Topic, Failure> {
+    access::require(api, request, action, Resource::Topic(name))?;
+    permitted_topic(api, request, name).await
+}
+
+/// As [`topic`], if the caller has checked the right.
+pub(crate) async fn permitted_topic(
+    api: &ClassicApi,
+    request: &Request,
+    name: &str,
+) -> Result<Topic, Failure> {
+    let known = api.service.catalog.metadata().topic(name).cloned();
+    match known {
+        Some(topic) => Ok(topic),
+        None => Box::pin(missing_topic(api, request, name)).await,
+    }
+}
+
+async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Result<Topic, Failure> {
+    let config = &api.service.config;
+    if let Some(owner) = TopicName::new(name).ok().and_then(|name| name.retry_group()) {
+        group(api, request, owner.as_str()).await?;
+    }
+    let is_created_by_send = config.topics.auto_create
+        && super::dispatch::is_send(request.code)
+        && access::require(api, request, Action::Manage, Resource::Topic(name)).is_ok();
+    let new = |name: &TopicName| {
+        // Anybody may ask for a route, so that must not create the trace topic.
+        if name.retry_group().is_some() || (name.is_trace() && request.code != GET_ROUTEINFO_BY_TOPIC) {
+            return Some((TopicKind::Mixed, config.initial_groups()));
+        }
+        (is_created_by_send && !name.is_derived()).then_some((TopicKind::Mixed, config.topics.queues))
+    };
+    Ok(api.service.catalog.topic_or(name, new, request.deadline()).await?)
+}
+
+pub(crate) async fn group(api: &ClassicApi, request: &Request, name: &str) -> Result<ConsumerGroup, Failure> {
+    access::require(api, request, Action::Subscribe, Resource::Group(name))?;
+    if let Some(group) = api.service.catalog.metadata().group(name) {
+        return Ok(group.clone());
+    }
+    Ok(Box::pin(api.service.catalog.group_or(name, Some(DeliveryOrder::Concurrent), request.deadline()))
+        .await?)
+}
+
+/// The group in the field `consumerGroup`.
+pub(crate) async fn consumer_group(api: &ClassicApi, request: &Request) -> Result<GroupName, Failure> {
+    Ok(group(api, request, request.fields.text("consumerGroup")?).await?.name)
+}
+
+/// The queue in the fields `topic` and `queueId`, for reading.
+pub(crate) async fn queue(api: &ClassicApi, request: &Request) -> Result<TopicQueue, Failure> {
+    let topic = topic(api, request, request.fields.text("topic")?, Action::Subscribe).await?;
+    Ok(TopicQueue { id: queue_id(api, &topic, request.fields.required("queueId")?)?, topic: topic.name })
+}
+
+pub(crate) fn queue_id(api: &ClassicApi, topic: &Topic, id: u32) -> Result<QueueId, Failure> {
+    let queues = api.service.topology.own_queues(topic);
+    if id < queues {
+        return Ok(QueueId(id));
+    }
+    Err(reject(
+        response::INVALID_PARAMETER,
+        format!("queueId is {id}, topic '{}' has {queues} queues on this broker", topic.name),
+    ))
+}
+
+pub(crate) fn message_queue(api: &ClassicApi, queue: &TopicQueue) -> MessageQueue {
+    MessageQueue {
+        broker_name: api.service.topology.own_broker_name(),
+        queue_id: queue.id.0.cast_signed(),
+        topic: queue.topic.to_string(),
+    }
+}
+
+pub(crate) fn client_id(id: &str) -> Result<String, WireError> {
+    match id.len() {
+        0 => Err(WireError::Missing("client id")),
+        1..=MAX_CLIENT_BYTES => Ok(id.to_owned()),
+        found => Err(WireError::TooLarge { field: "length of the client id", found, max: MAX_CLIENT_BYTES }),
+    }
+}

@@ -1,0 +1,132 @@
+//! POP: messages with a visibility timeout, as gRPC consumers receive them.
+//!
+//! Clients build their own receipt handles. The time of the delivery is part of them, and identifies it here.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use mainstay_messaging::classic::{QueuedMessage, TopicQueue};
+use mainstay_messaging::{Ack, Action, Delivery, QueueOffset, QueueSelection, Resource};
+use mainstay_record::Timestamp;
+use mainstay_remoting::{Frame, WireError, request, response};
+use mainstay_replica::{Seen, StoredMessage};
+use mainstay_service::{Codecs, DeliveryTarget, Loader, ReceiveRequest, VisibilityChange, VisibilityLimits};
+
+use crate::exchange::{Failure, Handled, Request, ok, reject};
+use crate::members::expression;
+use crate::{ClassicApi, access, message, names, pull};
+
+/// Deliveries that are not in a response. They are given back on drop.
+struct Unsent<'a> {
+    loader: &'a Loader,
+    target: DeliveryTarget,
+    deliveries: VecDeque<Delivery>,
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        let handles = self.deliveries.iter().map(|delivery| delivery.handle).collect();
+        self.loader.give_back(&self.target, handles, Seen::Never);
+    }
+}
+
+pub(crate) async fn pop(api: &ClassicApi, request: &Request) -> Handled {
+    let fields = &request.fields;
+    let topic = names::topic(api, request, fields.text("topic")?, Action::Subscribe).await?;
+    let field = |name| fields.get(name).unwrap_or_default();
+    let filter = pull::parse_filter(api, &expression(field("expType"), field("exp")))?;
+    let _memory = pull::reserve_filter(api, request, &filter)?;
+    let group = names::group(api, request, fields.text("consumerGroup")?).await?;
+    let visibility_timeout = visibility_timeout(request)?;
+    let receive = ReceiveRequest {
+        group: group.name.clone(),
+        topic: topic.name.clone(),
+        queues: match u32::try_from(fields.required::<i32>("queueId")?) {
+            Ok(id) => QueueSelection::Only(vec![names::queue_id(api, &topic, id)?]),
+            Err(_) => QueueSelection::All,
+        },
+        max: fields.required("maxMsgNums")?,
+        filter,
+        visibility_timeout,
+        attempt_id: None,
+        by: request.ends.client.to_string(),
+    };
+    let deliveries = api.service.deliveries.receive(receive, request.hold_end()).await?;
+    let Some(first) = deliveries.first() else {
+        return Ok(pop_response(response::POLLING_TIMEOUT, Timestamp(0), Duration::ZERO).into());
+    };
+    let frame = pop_response(response::SUCCESS, first.handle.made_at(), visibility_timeout);
+    let target = DeliveryTarget { group: group.name, order: group.order, topic: topic.name };
+    deliver(
+        api,
+        request,
+        frame,
+        Unsent { loader: &api.service.loader, target, deliveries: deliveries.into() },
+    )
+    .await
+}
+
+async fn deliver(api: &ClassicApi, request: &Request, frame: Frame, mut unsent: Unsent<'_>) -> Handled {
+    let Unsent { loader, target, deliveries } = &mut unsent;
+    // The right may have been revoked while the request was held.
+    access::require(api, request, Action::Subscribe, Resource::Topic(target.topic.as_str()))?;
+    let mut writer = message::message_writer(api, request.ends);
+    let write = |delivery: &Delivery, mut stored: StoredMessage| {
+        let Delivery { queue, offset, record, stored_at, attempt, .. } = *delivery;
+        stored.publish.classic.get_or_insert_default().reconsume_times = attempt.saturating_sub(1);
+        let queue = TopicQueue { topic: target.topic.clone(), id: queue };
+        writer.push(&stored.publish, Some(&queue), QueuedMessage { offset, record, stored_at });
+    };
+    let (withheld, memory) =
+        Box::pin(loader.load_deliveries(target, deliveries, request.reading(Codecs::CLASSIC), write)).await?;
+    loader.give_back(target, withheld.unreadable, Seen::Maybe);
+    loader.give_back(target, withheld.unloaded, Seen::Never);
+    if writer.body.is_empty() {
+        return Err(reject(response::SYSTEM_ERROR, "the delivered messages cannot be read from the log"));
+    }
+    Ok(writer.finish(frame, memory))
+}
+
+/// Acknowledges a message, or changes its visibility timeout.
+pub(crate) async fn settle(api: &ClassicApi, request: &Request) -> Handled {
+    let (group, queue) = (names::consumer_group(api, request).await?, names::queue(api, request).await?);
+    let (topic, by, deliveries) =
+        (queue.topic.clone(), request.ends.client.to_string(), &api.service.deliveries);
+    let offset = QueueOffset(request.fields.required("offset")?);
+    let popped_at = request.fields.text("extraInfo")?.split(' ').nth(1).and_then(|time| time.parse().ok());
+    let popped_at = Timestamp(popped_at.ok_or(WireError::Invalid("extraInfo"))?);
+    let handle = deliveries.handle_at(group.clone(), queue, offset).await?;
+    let handle = handle.filter(|handle| handle.made_at() == popped_at).ok_or_else(not_in_flight)?;
+    if request.code == request::ACK_MESSAGE {
+        let results = deliveries
+            .acknowledge(Ack { group, topic, handles: vec![handle], by }, request.deadline())
+            .await?;
+        return if results == [Ok(())] { Ok(ok().into()) } else { Err(not_in_flight()) };
+    }
+    let timeout = visibility_timeout(request)?;
+    let changed = deliveries.change_visibility(
+        (group, topic),
+        handle,
+        VisibilityChange::Set(timeout),
+        by,
+        request.deadline(),
+    );
+    Ok(pop_response(response::SUCCESS, changed.await?.made_at(), timeout).into())
+}
+
+fn visibility_timeout(request: &Request) -> Result<Duration, Failure> {
+    Ok(VisibilityLimits::CLASSIC
+        .check(Some(Duration::from_millis(request.fields.required("invisibleTime")?)))?)
+}
+
+fn not_in_flight() -> Failure {
+    reject(response::NO_MESSAGE, "this delivery of the message has ended")
+}
+
+fn pop_response(code: i32, popped_at: Timestamp, visibility_timeout: Duration) -> Frame {
+    Frame::new(code)
+        .with("popTime", popped_at.0)
+        .with("invisibleTime", visibility_timeout.as_millis())
+        .with("reviveQid", 0)
+        .with("restNum", 0)
+}

@@ -1,0 +1,111 @@
+//! The name server: which broker groups have queues of a topic, and their addresses.
+//!
+//! Invariant: a group has one address, with broker id 0. Consumers would send heartbeats to further ones.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use mainstay_messaging::TRACE_TOPIC;
+use mainstay_node::config::BrokerGroup;
+use mainstay_node::connection::Network;
+use mainstay_record::GroupId;
+use mainstay_remoting::response;
+use mainstay_service::{broker_name, seen_from};
+use serde_json::{Value, json};
+
+use crate::exchange::{Handled, Request, ok_json, reject};
+use crate::reply::REPLY_TOPIC_SUFFIX;
+use crate::session::Session;
+use crate::{ClassicApi, names};
+
+/// Producers use the route of this topic to send to a topic that does not exist yet.
+const DEFAULT_TOPIC: &str = "TBW102";
+const READ: u8 = 4;
+pub(crate) const READ_WRITE: u8 = 6;
+const READ_WRITE_INHERIT: u8 = 7;
+
+pub(crate) async fn route(api: &ClassicApi, request: &Request, session: &Session) -> Handled {
+    let (config, name) = (&api.service.config, request.fields.text("topic")?);
+    if name == DEFAULT_TOPIC && config.topics.auto_create {
+        return route_with(api, session, READ_WRITE_INHERIT, |_| {
+            config.topics.queues / config.initial_groups()
+        });
+    }
+    // Admin clients find the brokers by the name of the cluster.
+    let is_built_in = name == TRACE_TOPIC
+        || name
+            .strip_prefix(config.cluster.as_str())
+            .is_some_and(|rest| ["", REPLY_TOPIC_SUFFIX].contains(&rest));
+    match names::permitted_topic(api, request, name).await {
+        Ok(topic) => {
+            route_with(api, session, READ_WRITE, |group| topic.queues_in(group, config.initial_groups()))
+        }
+        Err(failure)
+            if matches!(failure.code(), response::SYSTEM_ERROR | response::SERVICE_NOT_AVAILABLE) =>
+        {
+            Err(failure)
+        }
+        Err(_) if is_built_in => route_with(api, session, READ_WRITE, |_| 1),
+        Err(failure) => Err(reject(
+            response::TOPIC_NOT_EXIST,
+            format!("No topic route info in name server for the topic: {name} ({failure})"),
+        )),
+    }
+}
+
+fn route_with(
+    api: &ClassicApi,
+    session: &Session,
+    permission: u8,
+    queues: impl Fn(GroupId) -> u32,
+) -> Handled {
+    let addresses = api.service.cluster.addresses();
+    let groups = seen_from(session.network, addresses.routed())?;
+    let groups = groups.iter().filter(|group| queues(group.id) > 0);
+    let queue_data = |group: &BrokerGroup| {
+        json!({
+            "brokerName": broker_name(&api.service.config, group.id),
+            "perm": if addresses.is_leaving(group.id) { READ } else { permission },
+            "readQueueNums": queues(group.id),
+            "topicSysFlag": 0,
+            "writeQueueNums": queues(group.id),
+        })
+    };
+    let (brokers, queues): (Vec<_>, Vec<_>) =
+        groups.map(|group| (broker_data(api, session, group), queue_data(group))).unzip();
+    Ok(ok_json(json!({ "brokerDatas": brokers, "filterServerTable": {}, "queueDatas": queues })))
+}
+
+pub(crate) fn cluster_info(api: &ClassicApi, session: &Session) -> Handled {
+    let (config, addresses) = (&api.service.config, api.service.cluster.addresses());
+    let brokers: BTreeMap<_, _> = seen_from(session.network, addresses.routed())?
+        .iter()
+        .map(|group| (broker_name(config, group.id), broker_data(api, session, group)))
+        .collect();
+    let names: Vec<_> = brokers.keys().collect();
+    Ok(ok_json(json!({ "brokerAddrTable": brokers, "clusterAddrTable": { &config.cluster: names } })))
+}
+
+fn broker_data(api: &ClassicApi, session: &Session, group: &BrokerGroup) -> Value {
+    let config = &api.service.config;
+    let address = match session.network {
+        Network::Local => config
+            .classic_addresses
+            .of(group.id)
+            .unwrap_or_else(|| default_address(&group.address, session.ends.broker)),
+        Network::External => group.address.clone(),
+    };
+    json!({
+        "brokerAddrs": { "0": address },
+        "brokerName": broker_name(config, group.id),
+        "cluster": config.cluster,
+    })
+}
+
+/// The host of a group's gRPC address, with the port that the client has `reached`.
+fn default_address(grpc: &str, reached: SocketAddr) -> String {
+    match grpc.rsplit_once(':') {
+        Some(("0.0.0.0" | "[::]", _)) | None => reached.to_string(),
+        Some((host, _)) => format!("{host}:{}", reached.port()),
+    }
+}

@@ -1,0 +1,11 @@
+//! Makes gRPC calls pay for their memory from the broker's budget, while their bytes arrive.
+
+mod decoded_size;
+mod framing;
+mod request_body;
+mod requests;
+mod responses;
+
+pub(crate) use self::decoded_size::{DecodedSize, RequestKind};
+pub(crate) use self::requests::{MemoryLimited, Payer, try_reserve_call};
+pub(crate) use self::responses::pay_for_response;

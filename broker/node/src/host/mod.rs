@@ -1,0 +1,19 @@
+//! Hosts the broker's replica of its group: the task that runs it, and the handle that the rest of the broker uses.
+
+mod batches;
+mod clock;
+mod control;
+mod handle;
+mod open;
+mod pending_poll;
+mod task;
+
+pub use clock::Clock;
+pub use handle::GroupHandle;
+pub use mainstay_record::Role;
+pub use mainstay_replica::{
+    GroupView, Leader, LoadError, MAX_BATCH_RECORD_BYTES, OrderError, ProposeError, ReceiveError, Seen,
+    StartError, Status, StoredMessage,
+};
+pub(crate) use mainstay_replica::{Input, Inputs, SnapshotOffer, TransferError, TransferId, TransferStep};
+pub use open::{RunningReplica, open};

@@ -1,0 +1,13 @@
+//! Connections to the other brokers of the cluster, all of them to the internal port (8082).
+
+mod addresses;
+mod channel;
+pub mod clients;
+mod cluster;
+pub mod replication;
+
+pub use addresses::AddressBook;
+pub(crate) use addresses::{AddressWatch, ClusterAddresses};
+pub use channel::connect;
+pub use channel::{Credentials, PeerChannel};
+pub use cluster::{Cluster, LeaderConnection};

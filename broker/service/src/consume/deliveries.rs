@@ -1,0 +1,180 @@
+//! Deliveries with a visibility timeout: a consumer receives messages, and ends each delivery by its receipt handle.
+
+use std::time::{Duration, Instant};
+
+use mainstay_messaging::classic::TopicQueue;
+use mainstay_messaging::{
+    Ack, AckError, ChangeInvisible, Command, DeadLetter, Delivery, GroupName, Outcome, QueueOffset,
+    QueueSelection, ReceiptHandle, Receive, Refusal, TopicName,
+};
+
+use super::filter::MessageFilter;
+use super::visibility::VisibilityChange;
+use crate::error::{Error, Reason, Result};
+use crate::store::Store;
+use crate::topology::Topology;
+
+/// Maximum number of messages in the response to one receive or pull, as in RocketMQ.
+pub const MAX_RECEIVE_BATCH: u32 = 32;
+/// Longest wait for a message in a broker group that leaves.
+const LEAVING_POLL: Duration = Duration::from_millis(50);
+
+/// What a consumer asks for.
+#[derive(Debug)]
+pub struct ReceiveRequest {
+    pub group: GroupName,
+    pub topic: TopicName,
+    pub queues: QueueSelection,
+    /// Between 1 and [`MAX_RECEIVE_BATCH`] messages are delivered, whatever this says.
+    pub max: u32,
+    pub filter: MessageFilter,
+    pub visibility_timeout: Duration,
+    /// A receive with the id of an earlier one gets the same messages.
+    pub attempt_id: Option<String>,
+    /// The consumer, for the trace of a message.
+    pub by: String,
+}
+
+#[derive(Debug)]
+pub struct Deliveries {
+    store: Store,
+    topology: Topology,
+}
+
+impl Deliveries {
+    pub(crate) const fn new(store: Store, topology: Topology) -> Self {
+        Self { store, topology }
+    }
+
+    /// Waits for messages until `end`. If the future is dropped, the replica takes back what it has just delivered.
+    ///
+    /// A broker group that leaves gets no new messages, so its polls end early: a simple consumer reads nothing from
+    /// the other groups meanwhile.
+    pub async fn receive(&self, request: ReceiveRequest, end: Instant) -> Result<Vec<Delivery>> {
+        let ReceiveRequest { group, topic, queues, max, filter, visibility_timeout, attempt_id, by } =
+            request;
+        let (max, invisible_ms) = (max.clamp(1, MAX_RECEIVE_BATCH), millis(visibility_timeout));
+        let receive =
+            Receive { group, topic, queues, max, filter: filter.tags(), invisible_ms, attempt_id, by };
+        let is_leaving = self.topology.is_leaving();
+        let end = if is_leaving { end.min(Instant::now() + LEAVING_POLL) } else { end };
+        let poll = async {
+            match filter {
+                MessageFilter::Tags(_) => self.store.replica.receive(receive, end).await,
+                MessageFilter::Sql(condition) => {
+                    self.store.replica.receive_where(receive, condition, end).await
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            received = poll => Ok(received?),
+            () = self.topology.until_leaving(), if !is_leaving => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns one result for each handle.
+    pub async fn acknowledge(
+        &self,
+        ack: Ack,
+        deadline: Instant,
+    ) -> Result<Vec<std::result::Result<(), AckError>>> {
+        let handles = ack.handles.len();
+        self.require_existing(&ack.group, &ack.topic)?;
+        match self.store.propose(Command::Ack(ack), deadline).await.map_err(of_handle)? {
+            Outcome::Acked(results) if results.len() == handles => Ok(results),
+            _ => Err(Error::unexpected_outcome()),
+        }
+    }
+
+    /// Returns the new receipt handle of the message.
+    pub async fn change_visibility(
+        &self,
+        (group, topic): (GroupName, TopicName),
+        handle: ReceiptHandle,
+        change: VisibilityChange,
+        by: String,
+        deadline: Instant,
+    ) -> Result<ReceiptHandle> {
+        self.require_existing(&group, &topic)?;
+        let (invisible_ms, at_least_retry_delay) =
+            (millis(change.timeout()), matches!(change, VisibilityChange::Failed(_)));
+        let command = ChangeInvisible { group, topic, handle, invisible_ms, at_least_retry_delay, by };
+        let outcome = match change {
+            VisibilityChange::Undelivered(_) => {
+                self.store.propose_known(Command::GiveBack(command), deadline).await
+            }
+            VisibilityChange::Set(_) | VisibilityChange::Failed(_) => {
+                self.store.propose(Command::ChangeInvisible(command), deadline).await
+            }
+        };
+        match outcome.map_err(of_handle)? {
+            Outcome::Changed(changed) => Ok(changed?),
+            _ => Err(Error::unexpected_outcome()),
+        }
+    }
+
+    /// Moves a delivered message to the dead-letter queue of its consumer group.
+    pub async fn dead_letter(&self, dead: DeadLetter, deadline: Instant) -> Result<()> {
+        self.require_existing(&dead.group, &dead.topic)?;
+        match self.store.propose(Command::DeadLetter(dead), deadline).await.map_err(of_handle)? {
+            Outcome::DeadLettered(moved) => Ok(moved?),
+            _ => Err(Error::unexpected_outcome()),
+        }
+    }
+
+    /// The receipt handle of the message at `offset`, if it is in flight.
+    pub async fn handle_at(
+        &self,
+        group: GroupName,
+        queue: TopicQueue,
+        offset: QueueOffset,
+    ) -> Result<Option<ReceiptHandle>> {
+        self.store.read(move |state| state.receipt_handle(group.as_str(), &queue, offset)).await
+    }
+
+    /// Rejects the handles of a deleted consumer group or topic without a log entry.
+    fn require_existing(&self, group: &GroupName, topic: &TopicName) -> Result<()> {
+        // A leader that does not serve yet may not have applied the creation of the group or topic.
+        if self.store.require_serving().is_err() {
+            return Ok(());
+        }
+        let metadata = self.store.replica.metadata();
+        let missing = match (metadata.topic(topic.as_str()), metadata.group(group.as_str())) {
+            (None, _) => Refusal::UnknownTopic(topic.to_string()),
+            (_, None) => Refusal::UnknownGroup(group.to_string()),
+            _ => return Ok(()),
+        };
+        Err(of_handle(missing.into()))
+    }
+}
+
+/// The handles of a deleted topic or consumer group are invalid, so that clients stop retrying.
+fn of_handle(error: Error) -> Error {
+    match error.reason {
+        Reason::TopicNotFound | Reason::GroupNotFound => {
+            Error::new(Reason::InvalidReceiptHandle, format!("receipt handle is no longer valid: {error}"))
+        }
+        _ => error,
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handles_of_a_deleted_topic_or_group_are_invalid() {
+        for (refusal, reason) in [
+            (Refusal::UnknownTopic("t".to_owned()), Reason::InvalidReceiptHandle),
+            (Refusal::UnknownGroup("g".to_owned()), Reason::InvalidReceiptHandle),
+            (Refusal::NotMetadataGroup, Reason::FailedPrecondition),
+        ] {
+            assert_eq!(of_handle(refusal.clone().into()).reason, reason, "{refusal}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Loads messages from the log for consumers, a part at a time and within the memory budget.
+//!
+//! Invariant: in a FIFO consumer group, no message passes one that cannot be read.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use mainstay_messaging::{
+    Delivery, DeliveryOrder, GroupName, MessageKind, Publish, ReceiptHandle, TopicName,
+};
+use mainstay_node::connection::ConnectionHandle;
+use mainstay_node::host::GroupHandle;
+use mainstay_node::memory::{AnswerReservation, AnswerShares};
+use mainstay_node::metrics::Volume;
+use mainstay_record::RecordId;
+use mainstay_replica::{LoadError, Seen, StoredMessage};
+use tokio::time::timeout_at;
+use tracing::error;
+
+use crate::compression::Codecs;
+use crate::error::{Error, Result};
+use crate::publish::limits::{MAX_BODY_BYTES, MAX_PROPERTY_BYTES};
+
+/// Each message is in memory twice: as read from the log, and as encoded for the client.
+pub const COPIES_PER_MESSAGE: usize = 2;
+
+/// Limits of one part.
+#[derive(Debug, Clone, Copy)]
+struct PartSize {
+    /// The part ends after this many bytes of messages.
+    bytes: usize,
+    /// Size in bytes of the largest message in the part.
+    largest: usize,
+}
+
+/// Small messages have their own share of the memory budget, so that they never wait for consumers of large messages.
+const SMALL: PartSize = PartSize { bytes: 64 << 10, largest: 64 << 10 };
+
+const LARGE: PartSize = PartSize { bytes: 1 << 20, largest: usize::MAX };
+
+impl PartSize {
+    /// Bytes of memory that a part needs at most.
+    const fn max_memory(self) -> usize {
+        let largest = if self.largest < MAX_BODY_BYTES { self.largest } else { MAX_BODY_BYTES };
+        COPIES_PER_MESSAGE * (self.bytes + largest + MAX_PROPERTY_BYTES)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Loader {
+    replica: GroupHandle,
+    memory: AnswerShares,
+}
+
+/// For whom messages are loaded.
+#[derive(Debug, Clone, Copy)]
+pub struct LoadOptions<'a> {
+    /// `None` if another broker relays the messages to the client.
+    pub connection: Option<&'a ConnectionHandle>,
+    pub codecs: Codecs,
+    /// The end of the wait for memory.
+    pub until: Instant,
+}
+
+/// The consumer group and the topic of deliveries.
+#[derive(Debug, Clone)]
+pub struct DeliveryTarget {
+    pub group: GroupName,
+    pub order: DeliveryOrder,
+    pub topic: TopicName,
+}
+
+/// Deliveries that the consumer does not get. They have to be given back.
+#[derive(Debug, Default)]
+pub struct Withheld {
+    /// Their messages cannot be read. That counts as an attempt, so that they become dead letters and block no others.
+    pub unreadable: Vec<ReceiptHandle>,
+    /// Their messages were not loaded for lack of memory, or must wait for an unreadable one.
+    pub unloaded: Vec<ReceiptHandle>,
+}
+
+type Loaded = Vec<std::result::Result<StoredMessage, LoadError>>;
+
+impl Loader {
+    pub(crate) const fn new(replica: GroupHandle, memory: AnswerShares) -> Self {
+        Self { replica, memory }
+    }
+
+    /// Loads the first of `deliveries`, removes them, and passes each readable message to `deliver`.
+    ///
+    /// # Errors
+    /// [`Reason::NoMemoryForMessages`]. `deliveries` is then unchanged.
+    pub async fn load_deliveries(
+        &self,
+        target: &DeliveryTarget,
+        deliveries: &mut VecDeque<Delivery>,
+        reading: LoadOptions<'_>,
+        mut deliver: impl FnMut(&Delivery, StoredMessage),
+    ) -> Result<(Withheld, AnswerReservation)> {
+        let records: Vec<_> = deliveries.iter().map(|delivery| delivery.record).collect();
+        let (loaded, memory) = self.load_part(&records, reading).await?;
+        let (mut withheld, mut volume) = (Withheld::default(), Volume::default());
+        for loaded in loaded {
+            let Some(delivery) = deliveries.pop_front() else { break };
+            match loaded {
+                Ok(stored) if matches_delivery(&stored, &delivery, &target.topic) => {
+                    volume.add(&stored.publish);
+                    deliver(&delivery, stored);
+                    continue;
+                }
+                Ok(_) => {
+                    error!(record = %delivery.record, "the log has another record in place of a delivered message")
+                }
+                Err(error) => error!(%error, "cannot read a delivered message from the log"),
+            }
+            withheld.unreadable.push(delivery.handle);
+            if target.order == DeliveryOrder::Fifo {
+                // Any later message may be in the same message group, and would overtake this one.
+                withheld.unloaded.extend(deliveries.drain(..).map(|delivery| delivery.handle));
+            }
+        }
+        self.count_delivered(&target.group, &target.topic, volume);
+        Ok((withheld, memory))
+    }
+
+    /// Loads the first of these records, at least one, and stops before one that cannot be read.
+    ///
+    /// # Errors
+    /// [`Reason::Internal`] if the first record cannot be read.
+    pub async fn load(
+        &self,
+        records: &[RecordId],
+        reading: LoadOptions<'_>,
+    ) -> Result<(Vec<StoredMessage>, AnswerReservation)> {
+        let epoch = self.replica.view().epoch;
+        let (loaded, memory) = self.load_part(records, reading).await?;
+        // Another leader may have replaced the records.
+        if self.replica.view().epoch != epoch {
+            return Err(Error::not_leader());
+        }
+        if let Some(Err(error)) = loaded.first() {
+            return Err(error.clone().into());
+        }
+        Ok((loaded.into_iter().map_while(|stored| stored.ok()).collect(), memory))
+    }
+
+    /// Loads the message in a record that a client has named. `None` if the log has not come that far.
+    pub async fn load_named(
+        &self,
+        record: RecordId,
+        reading: LoadOptions<'_>,
+    ) -> Result<Option<(StoredMessage, AnswerReservation)>> {
+        // Reading beyond the end of the log would look like a damaged log.
+        if record.index > *self.replica.applied().borrow() {
+            return Ok(None);
+        }
+        let (mut loaded, mut memory) = self.load(&[record], reading).await?;
+        Ok(loaded.pop().map(|stored| {
+            memory.shrink(COPIES_PER_MESSAGE * stored.publish.body.len());
+            (stored, memory)
+        }))
+    }
+
+    /// Whether the next part would have to wait for memory.
+    pub fn would_wait(&self) -> bool {
+        let AnswerShares { small, large } = &self.memory;
+        small.share().would_wait(SMALL.max_memory()) || large.share().would_wait(LARGE.max_memory())
+    }
+
+    /// Returns deliveries that did not reach a consumer. They are delivered again soon.
+    pub fn give_back(&self, target: &DeliveryTarget, handles: Vec<ReceiptHandle>, seen: Seen) {
+        if !handles.is_empty() {
+            self.replica.give_back(target.group.clone(), target.topic.clone(), handles, seen);
+        }
+    }
+
+    /// Counts messages that a consumer gets. [`Self::load_deliveries`] does this itself.
+    pub fn count_delivered(&self, group: &GroupName, topic: &TopicName, volume: Volume) {
+        self.replica.traffic().delivered(group, topic, volume);
+    }
+
+    async fn load_part(
+        &self,
+        records: &[RecordId],
+        reading: LoadOptions<'_>,
+    ) -> Result<(Loaded, AnswerReservation)> {
+        for (size, share) in [(SMALL, &self.memory.small), (LARGE, &self.memory.large)] {
+            let Ok(mut memory) = timeout_at(reading.until.into(), share.reserve(size.max_memory())).await
+            else {
+                break;
+            };
+            let adapt = |message: &mut Publish| reading.codecs.adapt(message);
+            let loaded = self.replica.load_within(records, size.bytes, size.largest, adapt).await;
+            if !loaded.is_empty() {
+                memory.held_by(reading.connection);
+                return Ok((loaded, memory));
+            }
+        }
+        Err(Error::no_memory_for_messages())
+    }
+}
+
+/// Whether `stored` is the message of a delivery from `topic`. After a forced promotion, the log may have another
+/// record in its place.
+pub fn matches_delivery(stored: &StoredMessage, delivery: &Delivery, topic: &TopicName) -> bool {
+    let StoredMessage { publish, stored_at, .. } = stored;
+    // A dead letter refers to the record of the original message.
+    let is_in_queue = if topic.is_derived() {
+        !publish.topic.is_derived() || publish.classic.is_some()
+    } else {
+        publish.topic == *topic && publish.queue == delivery.queue
+    };
+    let matches_time = match publish.kind {
+        MessageKind::Normal | MessageKind::Fifo { .. } | MessageKind::Priority { .. }
+            if !topic.is_derived() =>
+        {
+            *stored_at == delivery.stored_at
+        }
+        _ => *stored_at <= delivery.stored_at,
+    };
+    is_in_queue && matches_time
+}

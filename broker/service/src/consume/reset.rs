@@ -1,0 +1,87 @@
+//! Resets of a consumer group in this broker group: of a whole topic, or of chosen queues as RocketMQ's tools do it.
+
+use std::ops::Range;
+use std::time::Instant;
+
+use mainstay_messaging::classic::{GroupChange, TopicQueue};
+use mainstay_messaging::{Command, GroupName, QueueOffset, ResetGroup, SetOffset, State, TopicName};
+use mainstay_record::Timestamp;
+
+use crate::error::Result;
+use crate::store::{Store, applied, queues_of};
+
+#[derive(Debug)]
+pub struct Resets {
+    store: Store,
+}
+
+/// Where the queues of a topic are reset to.
+#[derive(Debug, Clone, Copy)]
+pub struct QueueReset {
+    /// The id of the only queue to reset.
+    pub only: Option<u64>,
+    /// Takes precedence over `time`.
+    pub offset: Option<QueueOffset>,
+    pub time: Timestamp,
+    /// Whether the group may move forward, past messages that it has not consumed.
+    pub may_skip: bool,
+}
+
+impl Resets {
+    pub(crate) const fn new(store: Store) -> Self {
+        Self { store }
+    }
+
+    /// Returns the new offsets if the group has classic members, which have to be told.
+    pub async fn reset_topic(
+        &self,
+        reset: ResetGroup,
+        deadline: Instant,
+    ) -> Result<Option<Vec<(TopicQueue, QueueOffset)>>> {
+        let (group, topic) = (reset.group.clone(), reset.topic.clone());
+        self.store.propose(Command::ResetGroup(reset), deadline).await?;
+        let offsets = self.store.inspect(move |state| {
+            state.classic_groups().get(&group)?;
+            let with_offset =
+                |(queue, _)| state.committed_offset(group.as_str(), &queue).map(|offset| (queue, offset));
+            Some(queues_of(state, &topic).filter_map(with_offset).collect())
+        });
+        // The reset is done. Members that are not told learn of it with their next pull.
+        Ok(offsets.await.unwrap_or_default())
+    }
+
+    /// Returns the new offsets.
+    pub async fn reset_queues(
+        &self,
+        group: &GroupName,
+        topic: &TopicName,
+        to: QueueReset,
+        deadline: Instant,
+    ) -> Result<Vec<(TopicQueue, QueueOffset)>> {
+        let (reader, read) = (group.clone(), topic.clone());
+        let offsets = self.store.read(move |state| to.targets(state, &reader, &read)).await?;
+        // The commit leaves the other queues without an offset. The second command makes it a reset.
+        let reset = |(queue, offset): (TopicQueue, QueueOffset)| {
+            let set = SetOffset { group: group.clone(), topic: topic.clone(), queue: queue.id, offset };
+            [GroupChange::Commit { queue, offset }.of(group), Command::SetOffset(set)]
+        };
+        let commands: Vec<_> = offsets.iter().cloned().flat_map(reset).collect();
+        if !commands.is_empty() {
+            let outcomes = self.store.replica.propose_many(commands, deadline).await?;
+            outcomes.into_iter().try_for_each(|outcome| applied(outcome).map(drop))?;
+        }
+        Ok(offsets)
+    }
+}
+
+impl QueueReset {
+    fn targets(self, state: &State, group: &GroupName, topic: &TopicName) -> Vec<(TopicQueue, QueueOffset)> {
+        let target = |(queue, range): (TopicQueue, Range<QueueOffset>)| {
+            let wanted = self.offset.or_else(|| state.offset_since(topic.as_str(), queue.id, self.time));
+            let limit = state.committed_offset(group.as_str(), &queue).filter(|_| !self.may_skip);
+            (queue, wanted.unwrap_or(range.end).min(limit.unwrap_or(range.end)).max(range.start))
+        };
+        let is_chosen = |(queue, _): &(TopicQueue, _)| self.only.is_none_or(|id| id == u64::from(queue.id.0));
+        queues_of(state, topic).filter(is_chosen).map(target).collect()
+    }
+}
