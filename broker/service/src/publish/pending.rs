@@ -100,8 +100,11 @@ impl<'a> PendingSend<'a> {
         self.limits.check_delay(&message, self.now, self.config.limits.max_delay)?;
         if message.encoding != Encoding::Identity {
             let checked = Box::pin(check_compressed(message.encoding, &message.body)).await;
-            // A send may have a thousand compressed bodies, and other tasks need this thread as well.
-            tokio::task::yield_now().await;
+            // A gRPC send may have a thousand compressed bodies, and other tasks need this thread as well. A client that
+            // chooses the queue has only one, and its next send must not overtake it.
+            if self.turn.is_some() {
+                tokio::task::yield_now().await;
+            }
             checked?;
         }
         if let Some(turn) = self.turn {
@@ -135,11 +138,14 @@ impl<'a> PendingSend<'a> {
     /// Proposes the messages that were pushed since the last call, in one batch of the log.
     pub async fn store(&mut self, deadline: Instant) -> Result<Receipts> {
         let commands = std::mem::take(&mut self.commands);
+        let proposed = commands.len();
         self.body_bytes = 0;
-        Ok(Receipts(match self.memory.take() {
+        let outcomes = match self.memory.take() {
             Some(memory) => self.replica.propose_reserved(commands, memory, deadline).await?,
             None => self.replica.propose_many(commands, deadline).await?,
-        }))
+        };
+        // A message without an outcome must not pass as acknowledged.
+        if outcomes.len() == proposed { Ok(Receipts(outcomes)) } else { Err(Error::unexpected_outcome()) }
     }
 }
 
