@@ -8,7 +8,7 @@ use futures::TryFutureExt;
 use mainstay_node::peers::PeerChannel;
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_record::GroupId;
-use mainstay_service::{ADMIN_TIMEOUT, Call, Error, Reason, RetryRule, Service, admin_hops, forwarded};
+use mainstay_service::{ADMIN_TIMEOUT, Error, Reason, RetryRule, Service, admin_hops, forwarded};
 use tonic::{Code, Request, Response, Status};
 
 use crate::{AdminService, Answer};
@@ -59,9 +59,8 @@ impl<'a, M: Clone> AdminCall<'a, M> {
         Local: Future<Output = Result<R, Error>>,
         Remote: Future<Output = Answer<R>>,
     {
-        let call = Call { target, hops: self.hops, deadline: deadline(), retry, returns_messages: false };
         let remote = |leader| remote(leader, forwarded(self.message.clone())).map_ok(Response::into_inner);
-        match self.service.router.run_admin(call, local, remote).await {
+        match self.service.router.run_admin(target, self.hops, deadline(), retry, local, remote).await {
             Err(error) if error.reason == Reason::NotLeader => Err(Status::unavailable(format!(
                 "{} does not lead group {target}",
                 self.service.config.member
@@ -91,6 +90,7 @@ pub(crate) fn known_group(service: &Service, group: u32) -> Result<GroupId, Stat
 pub(crate) fn status_of(error: Error) -> Status {
     let code = match error.reason {
         _ if error.outcome_unknown() => Code::DeadlineExceeded,
+        Reason::ReadTimeout => Code::DeadlineExceeded,
         Reason::NotLeader
         | Reason::Timeout
         | Reason::DiskTimeout

@@ -3,7 +3,7 @@
 //! The broker that holds the connection checks the signature. Rights are checked where a name is resolved (`names`),
 //! so no handler gets a topic or a consumer group without them.
 
-use mainstay_messaging::{Action, Resource, UserName};
+use mainstay_messaging::{Action, GroupName, Resource, TopicName, UserName};
 use mainstay_remoting::{Frame, response, signature};
 use subtle::ConstantTimeEq;
 
@@ -35,6 +35,17 @@ pub(crate) fn require(
     resource: Resource<'_>,
 ) -> Result<(), Failure> {
     Ok(api.service.access.require(request.user.as_ref(), action, resource)?)
+}
+
+/// Checks a consumer's rights again, because they may have been revoked while its request was held.
+pub(crate) fn require_again(
+    api: &ClassicApi,
+    request: &Request,
+    group: &GroupName,
+    topic: &TopicName,
+) -> Result<(), Failure> {
+    require(api, request, Action::Subscribe, Resource::Group(group.as_str()))?;
+    require(api, request, Action::Subscribe, Resource::Topic(topic.as_str()))
 }
 
 pub(crate) fn require_admin(api: &ClassicApi, request: &Request) -> Result<(), Failure> {

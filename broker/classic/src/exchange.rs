@@ -165,6 +165,7 @@ impl From<Error> for Failure {
             | Reason::InvalidTransaction
             | Reason::TransactionEnded => response::ILLEGAL_OPERATION,
             Reason::Timeout
+            | Reason::ReadTimeout
             | Reason::DiskTimeout
             | Reason::ReplicaTimeout
             | Reason::Internal

@@ -10,12 +10,11 @@ use mainstay_messaging::{
     Action, Encoding, MessageKind, Publish, QueueId, Resource, Topic, TopicKind, TopicName,
 };
 use mainstay_node::memory::{AnswerReservation, FIELD_OVERHEAD};
-use mainstay_node::metrics::Volume;
 use mainstay_record::{RecordId, Timestamp};
 use mainstay_remoting::message::{DeliveredMessage, SentMessage, properties, property, push_property};
 use mainstay_remoting::{Frame, response};
 use mainstay_replica::StoredMessage;
-use mainstay_service::{COPIES_PER_MESSAGE, Codecs, MAX_CHECK_DELAY_SECONDS, MESSAGE_GROUP, MessageLimits};
+use mainstay_service::{COPIES_PER_MESSAGE, Codecs, MESSAGE_GROUP, MessageLimits};
 
 use crate::exchange::{ConnectionEnds, Failure, Request, Response, reject};
 use crate::{ClassicApi, access};
@@ -47,8 +46,6 @@ const TRANSIENT: [&str; 9] = [
 
 /// A message trace has a key for each of up to a thousand messages. Any further keys are stored together as the last.
 const MAX_KEYS: usize = 1024;
-/// Keys and properties of all messages of one send.
-const MAX_FIELDS: usize = 1 << 18;
 /// Bytes of a decoded message besides its body, its keys and its properties: command, outcome and allocations.
 const MESSAGE_OVERHEAD: usize = 512;
 const COMPRESSED: i32 = 1;
@@ -66,11 +63,7 @@ pub(crate) fn decoded_bytes(messages: &[SentMessage<'_>]) -> Result<usize, Failu
         _ => 1,
     };
     let fields: usize = messages.iter().flat_map(|sent| properties(sent.properties)).map(fields_of).sum();
-    if fields > MAX_FIELDS {
-        return Err(illegal(format!(
-            "the batch has {fields} keys and properties, at most {MAX_FIELDS} are allowed"
-        )));
-    }
+    MessageLimits::CLASSIC.check_batch(messages.len(), fields)?;
     let bytes: usize =
         messages.iter().map(|sent| MESSAGE_OVERHEAD + sent.body.len() + sent.properties.len()).sum();
     Ok(bytes + fields * FIELD_OVERHEAD)
@@ -142,10 +135,10 @@ impl Envelope<'_> {
     /// The type of a message, by the `instructions` among its properties and by its topic.
     fn kind(&self, instructions: &str, publish: &Publish) -> Result<MessageKind, Failure> {
         if property(instructions, "TRAN_MSG") == Some("true") && !self.topic.name.is_derived() {
-            let seconds = number(instructions, "CHECK_IMMUNITY_TIME_IN_SECONDS")?;
-            return Ok(MessageKind::Transaction {
-                check_after_ms: seconds.map(|seconds| 1000 * seconds.min(MAX_CHECK_DELAY_SECONDS)),
-            });
+            const NAME: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
+            let allowed = |seconds: u64| self.limits.first_check_after(NAME, seconds.cast_signed());
+            let seconds = number(instructions, NAME)?.map(allowed).transpose()?;
+            return Ok(MessageKind::Transaction { check_after_ms: seconds.map(|seconds| 1000 * seconds) });
         }
         if let Some(deliver_at) = self.deliver_at(instructions)? {
             return Ok(MessageKind::Delay { deliver_at });
@@ -181,21 +174,12 @@ fn number(properties: &str, name: &str) -> Result<Option<u64>, Failure> {
     Ok(parsed.filter(|number| *number > 0).map(i64::unsigned_abs))
 }
 
-pub(crate) fn at_most(what: &str, bytes: usize, max: usize) -> Result<(), Failure> {
-    if bytes <= max {
-        Ok(())
-    } else {
-        Err(illegal(format!("{what} has {bytes} bytes, at most {max} are allowed")))
-    }
-}
-
 /// The body of a frame with messages.
 pub(crate) struct MessageWriter<'a> {
     cluster: &'a str,
     store_host: SocketAddr,
     properties: String,
     pub(crate) body: Vec<u8>,
-    pub(crate) volume: Volume,
 }
 
 impl MessageWriter<'_> {
@@ -224,7 +208,6 @@ impl MessageWriter<'_> {
             properties: &self.properties,
         };
         delivered.encode(&mut self.body);
-        self.volume.add(message);
     }
 
     fn set_properties(&mut self, message: &Publish, topic: &TopicName) {
@@ -258,7 +241,6 @@ pub(crate) fn message_writer(api: &ClassicApi, ends: ConnectionEnds) -> MessageW
         store_host: ends.broker,
         properties: String::new(),
         body: Vec::new(),
-        volume: Volume::default(),
     }
 }
 

@@ -6,11 +6,11 @@ use mainstay_messaging::classic::{MAX_CLIENT_BYTES, TopicQueue};
 use mainstay_messaging::{
     Action, ConsumerGroup, DeliveryOrder, GroupName, QueueId, Resource, Topic, TopicKind, TopicName,
 };
+use mainstay_remoting::WireError;
 use mainstay_remoting::body::MessageQueue;
 use mainstay_remoting::request::GET_ROUTEINFO_BY_TOPIC;
-use mainstay_remoting::{WireError, response};
 
-use crate::exchange::{Failure, Request, reject};
+use crate::exchange::{Failure, Request};
 use crate::{ClassicApi, access};
 
 pub(crate) async fn topic(
@@ -41,15 +41,14 @@ async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Resul
     if let Some(owner) = TopicName::new(name).ok().and_then(|name| name.retry_group()) {
         group(api, request, owner.as_str()).await?;
     }
-    let is_created_by_send = config.topics.auto_create
-        && super::dispatch::is_send(request.code)
+    let is_created_by_send = super::dispatch::is_send(request.code)
         && access::require(api, request, Action::Manage, Resource::Topic(name)).is_ok();
     let new = |name: &TopicName| {
         // Anybody may ask for a route, so that must not create the trace topic.
         if name.retry_group().is_some() || (name.is_trace() && request.code != GET_ROUTEINFO_BY_TOPIC) {
             return Some((TopicKind::Mixed, config.initial_groups()));
         }
-        (is_created_by_send && !name.is_derived()).then_some((TopicKind::Mixed, config.topics.queues))
+        api.service.catalog.new_by_use(name, TopicKind::Mixed).filter(|_| is_created_by_send)
     };
     Ok(api.service.catalog.topic_or(name, new, request.deadline()).await?)
 }
@@ -75,14 +74,7 @@ pub(crate) async fn queue(api: &ClassicApi, request: &Request) -> Result<TopicQu
 }
 
 pub(crate) fn queue_id(api: &ClassicApi, topic: &Topic, id: u32) -> Result<QueueId, Failure> {
-    let queues = api.service.topology.own_queues(topic);
-    if id < queues {
-        return Ok(QueueId(id));
-    }
-    Err(reject(
-        response::INVALID_PARAMETER,
-        format!("queueId is {id}, topic '{}' has {queues} queues on this broker", topic.name),
-    ))
+    Ok(api.service.topology.queue(topic, api.service.config.group, "queueId", id.into())?)
 }
 
 pub(crate) fn message_queue(api: &ClassicApi, queue: &TopicQueue) -> MessageQueue {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use mainstay_messaging::classic::{QueuedMessage, TopicQueue};
-use mainstay_messaging::{Ack, Action, Delivery, QueueOffset, QueueSelection, Resource};
+use mainstay_messaging::{Ack, Action, Delivery, QueueOffset, QueueSelection};
 use mainstay_record::Timestamp;
 use mainstay_remoting::{Frame, WireError, request, response};
 use mainstay_replica::{Seen, StoredMessage};
@@ -35,7 +35,7 @@ pub(crate) async fn pop(api: &ClassicApi, request: &Request) -> Handled {
     let topic = names::topic(api, request, fields.text("topic")?, Action::Subscribe).await?;
     let field = |name| fields.get(name).unwrap_or_default();
     let filter = pull::parse_filter(api, &expression(field("expType"), field("exp")))?;
-    let _memory = pull::reserve_filter(api, request, &filter)?;
+    let _memory = filter.reserve(&api.service.budget, request.account.as_deref())?;
     let group = names::group(api, request, fields.text("consumerGroup")?).await?;
     let visibility_timeout = visibility_timeout(request)?;
     let receive = ReceiveRequest {
@@ -46,7 +46,7 @@ pub(crate) async fn pop(api: &ClassicApi, request: &Request) -> Handled {
             Err(_) => QueueSelection::All,
         },
         max: fields.required("maxMsgNums")?,
-        filter,
+        filter: &filter,
         visibility_timeout,
         attempt_id: None,
         by: request.ends.client.to_string(),
@@ -68,8 +68,7 @@ pub(crate) async fn pop(api: &ClassicApi, request: &Request) -> Handled {
 
 async fn deliver(api: &ClassicApi, request: &Request, frame: Frame, mut unsent: Unsent<'_>) -> Handled {
     let Unsent { loader, target, deliveries } = &mut unsent;
-    // The right may have been revoked while the request was held.
-    access::require(api, request, Action::Subscribe, Resource::Topic(target.topic.as_str()))?;
+    access::require_again(api, request, &target.group, &target.topic)?;
     let mut writer = message::message_writer(api, request.ends);
     let write = |delivery: &Delivery, mut stored: StoredMessage| {
         let Delivery { queue, offset, record, stored_at, attempt, .. } = *delivery;
@@ -82,7 +81,7 @@ async fn deliver(api: &ClassicApi, request: &Request, frame: Frame, mut unsent: 
     loader.give_back(target, withheld.unreadable, Seen::Maybe);
     loader.give_back(target, withheld.unloaded, Seen::Never);
     if writer.body.is_empty() {
-        return Err(reject(response::SYSTEM_ERROR, "the delivered messages cannot be read from the log"));
+        return Err(loader.nothing_readable().into());
     }
     Ok(writer.finish(frame, memory))
 }

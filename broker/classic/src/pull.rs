@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::classic::{ClassicGroup, Expression, Pulled, TopicQueue};
-use mainstay_messaging::{Action, Filter, GroupName, QueueOffset, Resource, Verdict};
-use mainstay_node::memory::{Basis, Held, Purpose};
+use mainstay_messaging::{GroupName, QueueOffset, Verdict};
 use mainstay_remoting::{Frame, Language, body, response};
-use mainstay_service::{Codecs, Filters, MAX_RECEIVE_BATCH, MessageFilter, PullRequest, TagSyntax};
+use mainstay_replica::StoredMessage;
+use mainstay_service::{Codecs, Filters, MessageFilter, PullRequest, TagSyntax, batch_size};
 
 use crate::exchange::{Failure, Handled, Request, ok, reject};
 use crate::members::expression;
@@ -25,9 +25,9 @@ pub(crate) async fn pull(api: &ClassicApi, request: &Request) -> Handled {
     let (group, queue) = (names::consumer_group(api, request).await?, names::queue(api, request).await?);
     let flags: i32 = request.fields.required("sysFlag")?;
     let from = QueueOffset(request.fields.required::<i64>("queueOffset")?.max(0).unsigned_abs());
-    let max = request.fields.required::<usize>("maxMsgNums")?.clamp(1, MAX_RECEIVE_BATCH as usize);
+    let max = batch_size(request.fields.required("maxMsgNums")?);
     let filter = Box::pin(begin_pull(api, request, &group, &queue, flags)).await?;
-    let _memory = reserve_filter(api, request, &filter)?;
+    let _memory = filter.reserve(&api.service.budget, request.account.as_deref())?;
     // A Go consumer that gets both the notice of a reset and `PULL_OFFSET_MOVED` pulls the queue twice from then on.
     // Without that code it keeps its old offset for commits, which therefore says nothing about the reset.
     let is_go = request.language == Language::GO;
@@ -56,7 +56,7 @@ pub(crate) async fn pull(api: &ClassicApi, request: &Request) -> Handled {
     };
     let code = match from {
         _ if !pulled.messages.is_empty() => {
-            return Box::pin(deliver(api, request, &group, &queue, &filter, pulled)).await;
+            return Box::pin(deliver(api, request, &pull, pulled)).await;
         }
         from if pulled.range.contains(&from) => response::PULL_RETRY_IMMEDIATELY,
         from if from == pulled.range.end => response::PULL_NOT_FOUND,
@@ -103,36 +103,20 @@ async fn begin_pull(
     }
 }
 
-async fn deliver(
-    api: &ClassicApi,
-    request: &Request,
-    group: &GroupName,
-    queue: &TopicQueue,
-    filter: &MessageFilter,
-    mut pulled: Pulled,
-) -> Handled {
-    // The right may have been revoked while the pull was held.
-    access::require(api, request, Action::Subscribe, Resource::Topic(queue.topic.as_str()))?;
-    let records: Vec<_> = pulled.messages.iter().map(|message| message.record).collect();
-    let loaded = Box::pin(api.service.loader.load(&records, request.reading(Codecs::CLASSIC)))
-        .await
-        .map_err(Failure::from);
-    let (loaded, memory) = match (loaded, pulled.messages.first().copied()) {
+async fn deliver(api: &ClassicApi, request: &Request, pull: &PullRequest<'_>, mut pulled: Pulled) -> Handled {
+    let PullRequest { group, queue, .. } = *pull;
+    access::require_again(api, request, group, &queue.topic)?;
+    let mut writer = message::message_writer(api, request.ends);
+    let write = |at, stored: StoredMessage| writer.push(&stored.publish, Some(queue), at);
+    let loading = api.service.loader.load_pulled(pull, &mut pulled, request.reading(Codecs::CLASSIC), write);
+    let memory = match (Box::pin(loading).await.map_err(Failure::from), pulled.messages.first().copied()) {
         (Err(failure), Some(first)) if failure.code() == response::SYSTEM_ERROR => {
             Box::pin(unreadable::give_up_unreadable(api, request, group, queue, first, failure)).await?;
             pulled.next = QueueOffset(first.offset.0 + 1);
             return Ok(pull_response(response::PULL_RETRY_IMMEDIATELY, &pulled).into());
         }
-        (loaded, _) => loaded?,
+        (memory, _) => memory?,
     };
-    pulled.next = pulled.messages.get(loaded.len()).map_or(pulled.next, |unloaded| unloaded.offset);
-    let mut writer = message::message_writer(api, request.ends);
-    for (stored, at) in
-        loaded.iter().zip(&pulled.messages).filter(|(stored, _)| filter.accepts(&stored.publish))
-    {
-        writer.push(&stored.publish, Some(queue), *at);
-    }
-    api.service.loader.count_delivered(group, &queue.topic, writer.volume);
     let code = if writer.body.is_empty() { response::PULL_RETRY_IMMEDIATELY } else { response::SUCCESS };
     Ok(writer.finish(pull_response(code, &pulled), memory))
 }
@@ -141,23 +125,6 @@ pub(crate) fn check_subscription(api: &ClassicApi, request: &Request) -> Handled
     let given = body::decode::<body::CheckSubscription>(&request.body)?.subscription_data;
     parse_filter(api, &expression(&given.expression_type, &given.sub_string))?;
     Ok(ok().into())
-}
-
-/// Reserves the memory of a filter, which may be much larger than the request that uses it.
-pub(crate) fn reserve_filter(
-    api: &ClassicApi,
-    request: &Request,
-    filter: &MessageFilter,
-) -> Result<Option<Held>, Failure> {
-    let MessageFilter::Tags(Filter::Tags(tags)) = filter else { return Ok(None) };
-    let bytes: usize = tags.iter().map(|tag| 2 * (64 + tag.len())).sum();
-    let memory = match &request.account {
-        Some(account) => account.try_reserve(Purpose::Poll, Basis::Arrived, bytes),
-        None => api.service.budget.polls.try_reserve(bytes).map(Held::from),
-    };
-    memory
-        .map(Some)
-        .ok_or_else(|| reject(response::SYSTEM_BUSY, "the broker's memory for filters is used up"))
 }
 
 pub(crate) fn parse_filter(api: &ClassicApi, expression: &Expression) -> Result<MessageFilter, Failure> {

@@ -15,7 +15,7 @@ use mainstay_proto::control::{ClassicFrame, ClientCall, ClientCallResult, Forwar
 use mainstay_record::GroupId;
 use mainstay_remoting::{Frame, WireError, response};
 use mainstay_service::{
-    Call, Error, NoResponse, RetryRule, SizedStream, hops_of, next_hop, not_leader, size_in,
+    Call, Error, Forwarding, NoResponse, RetryRule, SizedStream, hops_of, next_hop, not_leader, size_in,
 };
 use tonic::Status;
 
@@ -53,7 +53,7 @@ async fn on_leader(api: &ClassicApi, target: GroupId, request: &Request, hops: u
         hops,
         deadline: request.deadline(),
         retry,
-        returns_messages: !dispatch::runs_once(request.code),
+        forwarding: if dispatch::runs_once(request.code) { Forwarding::Plain } else { Forwarding::Messages },
     };
     Ok(api.service.router.run(call, local, |leader| forward_to(api, leader, request, hops)).await?)
 }

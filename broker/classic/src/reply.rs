@@ -7,11 +7,10 @@ use mainstay_messaging::{Action, FeatureLevel, Publish, Resource, UserName};
 use mainstay_proto::control::{Audience, ClientCall};
 use mainstay_remoting::message::property;
 use mainstay_remoting::{Frame, WireError, request, response};
-use mainstay_service::{MAX_BODY_BYTES, wall_clock};
+use mainstay_service::{MessageLimits, wall_clock};
 
 use crate::callbacks::client_call;
 use crate::exchange::{Failure, Handled, Request, ok, reject};
-use crate::message::at_most;
 use crate::send::{SendFields, sent_properties};
 use crate::{ClassicApi, access, callbacks};
 
@@ -44,7 +43,7 @@ pub(crate) async fn reply(api: &ClassicApi, request: &Request) -> Handled {
     let topic = format!("{}{REPLY_TOPIC_SUFFIX}", api.service.config.cluster);
     access::require(api, request, Action::Publish, Resource::Topic(&topic))?;
     // A frame that is too large would make the producer close its connection.
-    at_most("the reply", request.body.len() + sent_properties(request).len(), MAX_BODY_BYTES)?;
+    MessageLimits::check_payload("the reply", request.body.len() + sent_properties(request).len())?;
     let address = property(sent_properties(request), REPLY_TO_CLIENT)
         .ok_or(WireError::Missing("property REPLY_TO_CLIENT"))?;
     let (client, user) =

@@ -14,7 +14,7 @@ use mainstay_remoting::message::{
     OffsetId, SentMessage, decode_batch, id_in_recall_handle, property, recall_handle,
 };
 use mainstay_remoting::{Frame, request, response};
-use mainstay_service::{MAX_BODY_BYTES, MessageLimits, QueueChoice, Receipts};
+use mainstay_service::{MessageLimits, QueueChoice, Receipts};
 
 use crate::dispatch::REPUBLISH;
 use crate::exchange::{ConnectionEnds, Failure, Handled, Request, ok, reject};
@@ -222,9 +222,10 @@ fn sent_messages(request: &Request) -> Result<Vec<SentMessage<'_>>, Failure> {
             properties: sent_properties(request),
         }]);
     }
-    if !(1..=MAX_BODY_BYTES).contains(&request.body.len()) {
-        return Err(illegal(format!("a batch has 1 to {MAX_BODY_BYTES} bytes")));
+    if request.body.is_empty() {
+        return Err(illegal("the batch has no message"));
     }
+    MessageLimits::check_payload("the batch", request.body.len())?;
     decode_batch(&request.body).map_err(illegal)
 }
 

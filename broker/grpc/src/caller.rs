@@ -2,9 +2,11 @@
 //!
 //! Every call is answered a little before its deadline, so that the response arrives in time.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_node::connection::{ConnectionHandle, Network};
+use mainstay_node::memory::Account;
 use mainstay_proto::rocketmq::Code;
 use mainstay_service::{hops_of, next_hop};
 use tonic::Request;
@@ -75,6 +77,8 @@ pub(crate) struct Caller {
     pub(crate) hops: u32,
     /// The client's connection, if it is connected to this broker.
     pub(crate) connection: Option<ConnectionHandle>,
+    /// Pays for the filter of a poll. Other calls have none.
+    pub(crate) account: Option<Arc<Account>>,
     pub(crate) network: Network,
     /// The authenticated user, if this broker has checked the signature.
     pub(crate) session: Option<Session>,
@@ -95,6 +99,7 @@ impl Caller {
             timeout: text(TIMEOUT_HEADER).and_then(parse_timeout),
             hops,
             connection: None,
+            account: None,
             network: Network::Local,
             session: None,
             metadata,

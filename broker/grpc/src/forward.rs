@@ -5,7 +5,7 @@ use mainstay_node::peers::PeerChannel;
 use mainstay_node::peers::clients::MAX_CALL_BYTES;
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
 use mainstay_record::GroupId;
-use mainstay_service::{Error, NoResponse, RetryRule};
+use mainstay_service::{Error, Forwarding, NoResponse, RetryRule};
 
 use crate::GrpcApi;
 use crate::caller::Caller;
@@ -38,7 +38,7 @@ where
         hops: caller.hops,
         deadline: caller.deadline(),
         retry,
-        returns_messages: false,
+        forwarding: Forwarding::Plain,
     };
     Ok(api.service.router.run(call, || local().map_ok(Ok), |leader| remote(peer_client(leader))).await??)
 }

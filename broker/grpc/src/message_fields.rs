@@ -5,7 +5,7 @@
 use mainstay_messaging::{Publish, QueueId, TopicName};
 use mainstay_proto::rocketmq::{Code, Encoding, Message};
 use mainstay_record::Timestamp;
-use mainstay_service::{MAX_CHECK_DELAY_SECONDS, MessageLimits};
+use mainstay_service::{FieldSizes, MessageLimits};
 
 use crate::message::to_publish;
 use crate::message_type::message_kind;
@@ -74,12 +74,16 @@ pub(crate) fn decode(message: &Message, topic: &TopicName, now: Timestamp) -> Ch
     if Encoding::try_from(system.body_encoding).is_err() {
         return bad(format!("body_encoding {} is unknown", system.body_encoding));
     }
-    let recovery = system.orphaned_transaction_recovery_duration;
-    if recovery.is_some_and(|wait| !(0..=MAX_CHECK_DELAY_SECONDS.cast_signed()).contains(&wait.seconds)) {
-        return bad(format!(
-            "orphaned_transaction_recovery_duration is not within 0 to {MAX_CHECK_DELAY_SECONDS} s"
-        ));
+    if let Some(wait) = system.orphaned_transaction_recovery_duration {
+        MessageLimits::GRPC.first_check_after("orphaned_transaction_recovery_duration", wait.seconds)?;
     }
+    MessageLimits::GRPC.check_field_sizes(FieldSizes {
+        id: system.message_id.len(),
+        body: message.body.len(),
+        message_group: system.message_group().len(),
+        born_host: system.born_host.len(),
+        trace_context: system.trace_context().len(),
+    })?;
     let properties = &message.user_properties;
     // An empty key counts, so that the size also bounds the number of keys that are copied.
     let names = system.tag.iter().chain(&system.keys).map(|text| text.len().max(1));
@@ -166,6 +170,21 @@ mod tests {
         message(|_, system| {
             system.orphaned_transaction_recovery_duration = Some(Duration { seconds, nanos: 0 });
         })
+    }
+
+    #[test]
+    fn an_oversized_field_is_rejected_before_it_is_copied() {
+        let long = "x".repeat(1 << 20);
+        for oversized in [
+            body(5 << 20),
+            tag(&long),
+            message_group(&long),
+            message(|_, system| system.message_id.clone_from(&long)),
+            message(|_, system| system.born_host.clone_from(&long)),
+            message(|_, system| system.trace_context = Some(long.clone())),
+        ] {
+            assert!(decode(&oversized, &TopicName::new("orders").unwrap(), Timestamp(0)).is_err());
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@
 use std::time::Instant;
 
 use futures::TryFutureExt;
+use mainstay_messaging::QueueOffset;
 use mainstay_messaging::classic::TopicQueue;
-use mainstay_messaging::{QueueId, QueueOffset};
 use mainstay_proto::rocketmq::{
     Code, GetOffsetRequest, MessageQueue, QueryOffsetPolicy, QueryOffsetRequest, UpdateOffsetRequest,
 };
@@ -101,19 +101,8 @@ pub(crate) async fn find_queue(
     let target = target.ok_or_else(|| {
         Rejection::new(Code::BadRequest, format!("message_queue.broker: broker '{broker}' does not exist"))
     })?;
-    let count = topic.queues_in(target, api.service.config.initial_groups());
-    match u32::try_from(queue.id) {
-        Ok(id) if id < count => Ok((target, TopicQueue { topic: topic.name, id: QueueId(id) })),
-        _ => Err(Rejection::new(
-            Code::BadRequest,
-            format!(
-                "message_queue.id is {}, topic '{}' has queues 0 to {} on this broker",
-                queue.id,
-                topic.name,
-                count.max(1) - 1
-            ),
-        )),
-    }
+    let id = api.service.topology.queue(&topic, target, "message_queue.id", queue.id.into())?;
+    Ok((target, TopicQueue { topic: topic.name, id }))
 }
 
 /// # Errors

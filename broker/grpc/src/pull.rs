@@ -3,18 +3,17 @@
 //! For readers that keep their own offsets. Each reader gets all messages.
 
 use std::pin::Pin;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, TryFutureExt};
-use mainstay_messaging::classic::TopicQueue;
+use mainstay_messaging::classic::{QueuedMessage, TopicQueue};
 use mainstay_messaging::{GroupName, QueueOffset};
 use mainstay_node::memory::AnswerReservation;
-use mainstay_node::metrics::Volume;
 use mainstay_proto::rocketmq::pull_message_response::Content;
 use mainstay_proto::rocketmq::{Code, Message, PullMessageRequest, PullMessageResponse, Status};
 use mainstay_service::{
-    COPIES_PER_MESSAGE, Call, Codecs, Error, LoadOptions, MAX_RECEIVE_BATCH, MessageFilter, PullRequest,
-    Reason, RetryRule, SizedStream,
+    COPIES_PER_MESSAGE, Call, Codecs, Error, Forwarding, LoadOptions, MessageFilter, PullRequest, Reason,
+    RetryRule, SizedStream, batch_size,
 };
 use prost::Message as _;
 use tonic::{Response, Streaming};
@@ -29,8 +28,9 @@ use crate::rejection::{CallError, Rejection, ok};
 use crate::relayed_response::RelayedResponse;
 use crate::times::{lookup_end, poll_end, relay_end, wire_duration};
 
-/// Messages that one scan reads at most, including those that the filter rejects.
-const MAX_SCANNED: usize = 256;
+/// Pause at the end of a queue whose last messages the filter has rejected. Without it, every send to a busy queue
+/// would cost a scan for each waiting pull.
+const FILTERED_SCAN_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) type PullStream = Pin<Box<dyn Stream<Item = Result<PullMessageResponse, tonic::Status>> + Send>>;
 
@@ -68,6 +68,7 @@ pub(crate) async fn pull(
     let group = service.catalog.group_name(&full_name(request.group.as_ref()))?;
     let from = parse_offset(request.offset)?;
     let filter = parse_filter(&service.filters, request.filter_expression.as_ref())?;
+    let _memory = filter.reserve(&service.budget, caller.account.as_deref())?;
     let poll_end =
         poll_end(caller, request.long_polling_timeout.as_ref(), api.clients.request_timeout(client))?;
     let deadline = relay_end(caller, poll_end);
@@ -79,14 +80,23 @@ pub(crate) async fn pull(
             caller.forwarded(PullMessageRequest { long_polling_timeout, ..request.clone() }, deadline);
         Ok(PullResponse::Remote(Box::new(peer_client(leader).pull_message(request).await?)))
     };
-    let call =
-        Call { target, hops: caller.hops, deadline, retry: RetryRule::Idempotent, returns_messages: true };
+    let call = Call {
+        target,
+        hops: caller.hops,
+        deadline,
+        retry: RetryRule::Idempotent,
+        forwarding: Forwarding::Messages,
+    };
     let pulled = tokio::select! {
         biased;
         pulled = service.router.run(call, || pull.wait_for_messages(from).map_ok(PullResponse::Local), remote) => pulled?,
         // The client polls again, and reaches another broker.
         () = service.stop.cancelled() => return Ok(no_message(from)),
     };
+    if let Some(session) = &caller.session {
+        // The right may have been revoked during the poll.
+        session.check(request)?;
+    }
     let mut relayed = match pulled {
         PullResponse::Local(stream) => return Ok(stream),
         PullResponse::Remote(response) => RelayedResponse::new(*response),
@@ -100,16 +110,17 @@ pub(crate) async fn pull(
 
 impl PullCall<'_> {
     /// On the leader.
-    async fn wait_for_messages(&self, mut from: QueueOffset) -> Result<SizedStream<PullStream>, Error> {
+    async fn wait_for_messages(&self, start: QueueOffset) -> Result<SizedStream<PullStream>, Error> {
         let (offsets, reader) = (&self.api.service.offsets, self.caller.client_id().unwrap_or_default());
         offsets.record_use(&self.group);
+        let mut from = start;
         loop {
             let request = PullRequest {
                 group: &self.group,
                 queue: &self.queue,
                 from,
-                filter: &MessageFilter::ALL,
-                max: MAX_SCANNED,
+                filter: &self.filter,
+                max: batch_size(usize::try_from(self.request.batch_size).unwrap_or(0)),
             };
             let scanned = self.scan(&request).await;
             let next = scanned.as_ref().ok().map(|scanned| scanned.next);
@@ -125,6 +136,10 @@ impl PullCall<'_> {
             }
             if std::mem::replace(&mut from, next) == next {
                 drop(reservation);
+                if from != start {
+                    tokio::time::sleep_until(self.poll_end.min(Instant::now() + FILTERED_SCAN_PAUSE).into())
+                        .await;
+                }
                 offsets.wait_for_messages(&self.queue, from, self.poll_end).await;
             }
         }
@@ -133,43 +148,32 @@ impl PullCall<'_> {
     /// Reads the next messages that match the filter.
     async fn scan(&self, request: &PullRequest<'_>) -> Result<Scanned, Error> {
         let service = &self.api.service;
-        let pulled = service.offsets.scan(request).await?;
-        let Some(first) = pulled.messages.first() else {
+        let mut pulled = service.offsets.scan(request).await?;
+        let Some(&first) = pulled.messages.first() else {
             return Ok(Scanned { messages: Vec::new(), next: pulled.next, bytes: 0, reservation: None });
         };
-        let records: Vec<_> = pulled.messages.iter().map(|queued| queued.record).collect();
         let reading = LoadOptions {
             connection: self.caller.connection.as_ref(),
             codecs: Codecs::GRPC,
             until: lookup_end(self.poll_end),
         };
-        let (loaded, mut reservation) =
-            service.loader.load(&records, reading).await.map_err(|error| match error.reason {
-                Reason::Internal => Error::new(
-                    error.reason,
-                    format!("{error}; to skip this message, pull from offset {}", first.offset.0 + 1),
-                ),
-                _ => error,
-            })?;
-        let max = u32::try_from(self.request.batch_size).unwrap_or(0).clamp(1, MAX_RECEIVE_BATCH) as usize;
         let topic =
             self.request.message_queue.as_ref().and_then(|queue| queue.topic.clone()).unwrap_or_default();
-        let (mut messages, mut next, mut volume, host) =
-            (Vec::new(), first.offset, Volume::default(), service.topology.store_host());
-        for (queued, stored) in pulled.messages.iter().zip(loaded) {
-            next = QueueOffset(queued.offset.0 + 1);
-            if self.filter.accepts(&stored.publish) {
-                volume.add(&stored.publish);
-                messages.push(stored_message(stored, topic.clone(), (self.queue.id, queued.offset), &host));
-            }
-            if messages.len() == max {
-                break;
-            }
-        }
-        service.loader.count_delivered(&self.group, &self.queue.topic, volume);
+        let (mut messages, host) = (Vec::new(), service.topology.store_host());
+        let convert = |queued: QueuedMessage, stored| {
+            messages.push(stored_message(stored, topic.clone(), (self.queue.id, queued.offset), &host));
+        };
+        let loading = service.loader.load_pulled(request, &mut pulled, reading, convert);
+        let mut reservation = loading.await.map_err(|error| match error.reason {
+            Reason::Internal => Error::new(
+                error.reason,
+                format!("{error}; to skip this message, pull from offset {}", first.offset.0 + 1),
+            ),
+            _ => error,
+        })?;
         let bytes = messages.iter().map(Message::encoded_len).sum();
         reservation.shrink(COPIES_PER_MESSAGE * bytes);
-        Ok(Scanned { messages, next, bytes, reservation: Some(reservation) })
+        Ok(Scanned { messages, next: pulled.next, bytes, reservation: Some(reservation) })
     }
 }
 

@@ -11,8 +11,8 @@ use mainstay_node::peers::PeerChannel;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::{Code, ReceiveMessageRequest, ReceiveMessageResponse, Status};
 use mainstay_service::{
-    Call, DeliveryTarget, Error, MessageFilter, NoResponse, Reason, ReceiveRequest, RetryRule, SizedStream,
-    size_in,
+    Call, DeliveryTarget, Error, Forwarding, MessageFilter, NoResponse, ReceiveRequest, RetryRule,
+    SizedStream, size_in,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Streaming};
@@ -96,7 +96,7 @@ impl ReceiveCall<'_> {
             topic: target.topic.clone(),
             queues: QueueSelection::All,
             max: u32::try_from(request.batch_size).unwrap_or(0),
-            filter: self.filter.clone(),
+            filter: &self.filter,
             visibility_timeout,
             attempt_id: request.attempt_id.clone().filter(|id| !id.is_empty()),
             by: caller.client_name(),
@@ -135,9 +135,7 @@ impl ReceiveCall<'_> {
         match (stream.is_empty(), is_loaded) {
             (false, _) => Ok(stream),
             (true, false) => Err(Error::no_memory_for_messages()),
-            (true, true) => {
-                Err(Error::new(Reason::Internal, "the delivered messages cannot be read from the log"))
-            }
+            (true, true) => Err(self.api.service.loader.nothing_readable()),
         }
     }
 }
@@ -162,6 +160,7 @@ pub(crate) async fn receive(
         return Err(Rejection::new(Code::BadRequest, text).into());
     }
     let filter = parse_filter(&api.service.filters, request.filter_expression.as_ref())?;
+    let _memory = filter.reserve(&api.service.budget, caller.account.as_deref())?;
     let is_client_facing = caller.hops == 0;
     if is_client_facing {
         api.clients.record_receive(client, request.auto_renew, Instant::now());
@@ -181,7 +180,7 @@ pub(crate) async fn receive(
         hops: caller.hops,
         deadline: until,
         retry: RetryRule::Idempotent,
-        returns_messages: true,
+        forwarding: Forwarding::Messages,
     };
     let answer = api.service.router.run(call, || receive.poll(), |leader| receive.forward(leader));
     let Some(answer) = before_stop(&api.service.stop, answer).await else {

@@ -86,13 +86,13 @@ impl From<Error> for Rejection {
 
 const fn code_of(reason: Reason) -> Code {
     match reason {
-        Reason::NotLeader | Reason::Timeout => Code::ProxyTimeout,
+        Reason::NotLeader | Reason::Timeout | Reason::ReadTimeout => Code::ProxyTimeout,
         Reason::DiskTimeout => Code::MasterPersistenceTimeout,
         Reason::ReplicaTimeout => Code::SlavePersistenceTimeout,
         Reason::NoQuorum => Code::HaNotAvailable,
         // Clients back off only after this code. The protocol has none for a full disk.
         Reason::Overloaded | Reason::NoMemoryForMessages => Code::TooManyRequests,
-        Reason::CommandTooLarge => Code::PayloadTooLarge,
+        Reason::CommandTooLarge | Reason::InvalidMessage(MessageField::Batch) => Code::PayloadTooLarge,
         Reason::Internal | Reason::Damaged | Reason::NotFound | Reason::FailedPrecondition => {
             Code::InternalServerError
         }

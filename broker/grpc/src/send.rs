@@ -13,7 +13,9 @@ use mainstay_proto::rocketmq::{
     SystemProperties,
 };
 use mainstay_record::GroupId;
-use mainstay_service::{Call, Error, MessageLimits, PendingSend, QueueChoice, Reason, Receipt, RetryRule};
+use mainstay_service::{
+    Call, Error, Forwarding, MessageLimits, PendingSend, QueueChoice, Reason, Receipt, RetryRule,
+};
 
 use crate::GrpcApi;
 use crate::caller::{Caller, Dialect};
@@ -24,7 +26,6 @@ use crate::message_type::message_type;
 use crate::names::full_name;
 use crate::rejection::{CallError, Checked, Rejection, combined, ok};
 
-const MAX_MESSAGES_PER_SEND: usize = 1024;
 /// Client id for messages that the broker sends again.
 const REPUBLISH_CLIENT_ID: &str = "mainstay-republish";
 /// Messages are proposed in batches of up to this many bytes of bodies.
@@ -96,8 +97,13 @@ impl<'a> SendCall<'a> {
                 .await?
                 .into_inner())
         };
-        let call =
-            Call { target, hops: caller.hops, deadline, retry: RetryRule::Never, returns_messages: false };
+        let call = Call {
+            target,
+            hops: caller.hops,
+            deadline,
+            retry: RetryRule::Never,
+            forwarding: Forwarding::Plain,
+        };
         api.service.router.run(call, local, remote).await
     }
 
@@ -257,11 +263,7 @@ fn common_topic(messages: &[Message]) -> Checked<Cow<'_, str>> {
     let Some(first) = messages.first() else {
         return Err(Rejection::new(Code::MessageCorrupted, "messages is empty"));
     };
-    if messages.len() > MAX_MESSAGES_PER_SEND {
-        let text =
-            format!("messages has {} entries, at most {MAX_MESSAGES_PER_SEND} are allowed", messages.len());
-        return Err(Rejection::new(Code::PayloadTooLarge, text));
-    }
+    MessageLimits::GRPC.check_batch(messages.len(), 0)?;
     if messages.iter().any(|message| message.topic != first.topic) {
         return Err(Rejection::new(Code::MessageCorrupted, "messages go to different topics"));
     }

@@ -16,7 +16,7 @@ use mainstay_node::peers::replication::{Connector, Identity, ReplicationService}
 use mainstay_node::peers::{Cluster, Credentials};
 use mainstay_node::port_limits::PortLimits;
 use mainstay_replica::{DRAIN_TIMEOUT, STEP_DOWN_TIMEOUT};
-use mainstay_service::{Service, sync_metadata};
+use mainstay_service::{LeaderRouter, Service, sync_metadata};
 use mainstay_storage::{FileSystem, RealFileSystem};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -112,6 +112,7 @@ fn host_of(address: &str) -> &str {
 #[derive(Debug)]
 pub struct Broker {
     group: GroupHandle,
+    router: LeaderRouter,
     stopping: Arc<AtomicBool>,
     /// Stops the client port and its background tasks.
     stop_clients: CancellationToken,
@@ -185,6 +186,7 @@ impl Broker {
         let internal = internal_routes(&config, &replica, admin.clone(), stop_rest.clone())
             .add_service(grpc.for_brokers())
             .add_service(classic.for_brokers());
+        let router = service.router.clone();
         let checking =
             async move { service.transactions.run_checks(&*front_ends.grpc, &front_ends.classic).await };
         let own = identity(&config, &replica);
@@ -223,11 +225,24 @@ impl Broker {
         let dispatcher = Arc::new(Dispatcher::new(grpc));
         let clients =
             tokio::spawn(ports.client.serve(client_port, dispatcher, classic, stop_clients.clone()));
-        Self { group, stopping, stop_clients, stop_rest, clients, tasks, fatal: replica.read_handle.fatal }
+        Self {
+            group,
+            router,
+            stopping,
+            stop_clients,
+            stop_rest,
+            clients,
+            tasks,
+            fatal: replica.read_handle.fatal,
+        }
     }
 
     pub fn group(&self) -> &GroupHandle {
         &self.group
+    }
+
+    pub fn router(&self) -> &LeaderRouter {
+        &self.router
     }
 
     /// Waits until the broker cannot continue, and returns the reason.

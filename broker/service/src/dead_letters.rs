@@ -87,7 +87,9 @@ impl DeadLetterQueues {
             max_attempts: u32::MAX,
             retry: RetryPolicy::default(),
         };
-        self.catalog.ensure_group(create, deadline).await.map(drop)
+        // Whatever has become of the creation, no dead letter was resent, so the caller may try again.
+        let failed = |error| Error::new(Reason::Timeout, format!("cannot create '{RESEND_GROUP}' ({error})"));
+        self.catalog.ensure_group(create, deadline).await.map(drop).map_err(failed)
     }
 
     async fn resend(

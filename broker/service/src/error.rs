@@ -26,6 +26,8 @@ pub enum Reason {
     NotLeader,
     /// No leader has responded in time.
     Timeout,
+    /// A leader was found, but has not responded to a call that changes nothing.
+    ReadTimeout,
     DiskTimeout,
     ReplicaTimeout,
     NoQuorum,
@@ -73,6 +75,8 @@ pub enum Reason {
 /// The limit that a message exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageField {
+    /// The messages of one send together.
+    Batch,
     Id,
     EmptyBody,
     BodySize,

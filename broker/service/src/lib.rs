@@ -40,7 +40,7 @@ pub use self::catalog::definitions::Definitions;
 pub use self::catalog::sync::sync_metadata;
 pub use self::catalog::{Catalog, DeliveryPolicy, wire};
 pub use self::compression::Codecs;
-pub use self::consume::deliveries::{Deliveries, MAX_RECEIVE_BATCH, ReceiveRequest};
+pub use self::consume::deliveries::{Deliveries, MAX_RECEIVE_BATCH, ReceiveRequest, batch_size};
 pub use self::consume::filter::{Filters, MessageFilter, TagSyntax};
 pub use self::consume::load::{
     COPIES_PER_MESSAGE, DeliveryTarget, LoadOptions, Loader, Withheld, matches_delivery,
@@ -53,10 +53,10 @@ pub use self::dead_letters::{DeadLetterQueues, ResendStep, Resent};
 pub use self::error::{Error, MessageField, Reason, Result};
 pub use self::leader::admin::{ADMIN_TIMEOUT, admin_hops, forwarded};
 pub use self::leader::relay::{MAX_RELAYED_BYTES, SizedStream, hops_of, next_hop, size_in};
-pub use self::leader::{Call, LeaderRouter, NoResponse, RetryRule, not_leader};
+pub use self::leader::{Call, Forwarding, LeaderRouter, NoResponse, RetryRule, not_leader};
 pub use self::lookup::Lookup;
 pub use self::progress::{Counts, ProgressReports, QueuePosition};
-pub use self::publish::limits::{MAX_BODY_BYTES, MAX_CHECK_DELAY_SECONDS, MAX_PROPERTY_BYTES, MessageLimits};
+pub use self::publish::limits::{FieldSizes, MAX_BODY_BYTES, MAX_PROPERTY_BYTES, MessageLimits};
 pub use self::publish::pending::{PendingSend, QueueChoice, Receipt, Receipts};
 pub use self::publish::{GroupChoice, MESSAGE_GROUP, Publisher};
 pub use self::quarantine::{Quarantine, QuarantineContents, QuarantinedPublish};

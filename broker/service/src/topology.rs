@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use mainstay_messaging::Topic;
+use mainstay_messaging::{QueueId, Topic};
 use mainstay_node::config::{BrokerGroup, Config};
 use mainstay_node::connection::Network;
 use mainstay_node::peers::Cluster;
@@ -36,6 +36,15 @@ impl Topology {
     /// The number of queues that the topic has in this broker group.
     pub fn own_queues(&self, topic: &Topic) -> u32 {
         topic.queues_in(self.config.group, self.config.initial_groups())
+    }
+
+    /// The queue that a request names in `field`, if the topic has that queue in `group`.
+    pub fn queue(&self, topic: &Topic, group: GroupId, field: &str, id: i64) -> Result<QueueId> {
+        let queues = topic.queues_in(group, self.config.initial_groups());
+        u32::try_from(id).ok().filter(|id| *id < queues).map(QueueId).ok_or_else(|| {
+            let text = format!("{field} is {id}, topic '{}' has {queues} queues on this broker", topic.name);
+            Error::new(Reason::InvalidArgument, text)
+        })
     }
 
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {

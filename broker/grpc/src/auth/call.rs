@@ -132,6 +132,7 @@ fn caller_of(metadata: MetadataMap, extensions: &Extensions, origin: Origin) -> 
     if let Some(peer) = extensions.get::<PeerInfo>() {
         (caller.connection, caller.network) = (Some(peer.connection()), peer.network);
     }
+    caller.account = extensions.get().cloned();
     if let Some(ReceivedAt(at)) = extensions.get() {
         caller.received = *at;
     }

@@ -90,15 +90,22 @@ impl RequiredRights for wire::QueryAssignmentRequest {
     }
 }
 
-impl RequiredRights for wire::ReceiveMessageRequest {
-    fn check(&self, user: &UserRights<'_>) -> Checked<()> {
-        subscribe(user, self.group.as_ref(), topic_of(self.message_queue.as_ref()))
-    }
+/// For requests in which a consumer group reads the queue `message_queue`.
+macro_rules! reads_queue {
+    ($($request:ident),*) => {$(
+        impl RequiredRights for wire::$request {
+            fn check(&self, user: &UserRights<'_>) -> Checked<()> {
+                subscribe(user, self.group.as_ref(), topic_of(self.message_queue.as_ref()))
+            }
 
-    fn topic_to_create(&self) -> OptionalResource<'_> {
-        topic_of(self.message_queue.as_ref())
-    }
+            fn topic_to_create(&self) -> OptionalResource<'_> {
+                topic_of(self.message_queue.as_ref())
+            }
+        }
+    )*};
 }
+
+reads_queue!(ReceiveMessageRequest, PullMessageRequest, UpdateOffsetRequest, GetOffsetRequest);
 
 impl RequiredRights for wire::AckMessageRequest {
     fn check(&self, user: &UserRights<'_>) -> Checked<()> {
@@ -142,27 +149,13 @@ impl RequiredRights for wire::SyncLiteSubscriptionRequest {
     }
 }
 
-impl RequiredRights for wire::PullMessageRequest {
-    fn check(&self, user: &UserRights<'_>) -> Checked<()> {
-        subscribe(user, self.group.as_ref(), topic_of(self.message_queue.as_ref()))
-    }
-}
-
-impl RequiredRights for wire::UpdateOffsetRequest {
-    fn check(&self, user: &UserRights<'_>) -> Checked<()> {
-        subscribe(user, self.group.as_ref(), topic_of(self.message_queue.as_ref()))
-    }
-}
-
-impl RequiredRights for wire::GetOffsetRequest {
-    fn check(&self, user: &UserRights<'_>) -> Checked<()> {
-        subscribe(user, self.group.as_ref(), topic_of(self.message_queue.as_ref()))
-    }
-}
-
 impl RequiredRights for wire::QueryOffsetRequest {
     fn check(&self, user: &UserRights<'_>) -> Checked<()> {
         on_topic(user, topic_of(self.message_queue.as_ref()), &[Action::Subscribe])
+    }
+
+    fn topic_to_create(&self) -> OptionalResource<'_> {
+        topic_of(self.message_queue.as_ref())
     }
 }
 

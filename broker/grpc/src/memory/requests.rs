@@ -104,6 +104,9 @@ where
         let is_stranger = own_refusal.is_some();
         let (open, stranger_head) = if is_stranger { (None, Some(head)) } else { (Some(head), None) };
         let kind = CallKind::of(parts.uri.path());
+        if let (CallKind::Poll, Payer::Client(account)) = (kind, &self.payer) {
+            parts.extensions.insert(Arc::clone(account));
+        }
         let limited = MemoryLimitedBody::new(&parts, body, self.payer.clone(), open, now);
         let (reserved, refused) = (Arc::clone(&limited.reserved), Arc::clone(&limited.refused));
         let response = self.inner.call(Request::from_parts(parts, Body::new(limited)));

@@ -12,6 +12,7 @@ mod client;
 mod config;
 mod disk;
 mod filters;
+mod leader_router;
 mod leadership_transfer;
 mod membership;
 mod metadata;

@@ -17,8 +17,8 @@ use tonic::{Code, Status};
 
 use super::wire;
 use crate::error::{Error, Reason, Result};
-use crate::leader::admin::forwarded;
-use crate::leader::{Call, LeaderRouter, RetryRule};
+use crate::leader::admin::{forwarded, rejection};
+use crate::leader::{LeaderRouter, RetryRule};
 use crate::store::Store;
 
 #[derive(Debug, Clone)]
@@ -129,20 +129,13 @@ impl Definitions {
                 _ => Ok(()),
             }
         };
-        let call = Call { target: GroupId::METADATA, hops: 0, deadline, retry, returns_messages: false };
-        let Err(status) = self.router.run_admin(call, local, |leader| forward(leader, &command)).await?
-        else {
-            return Ok(());
-        };
-        let reason = match status.code() {
-            Code::AlreadyExists | Code::NotFound => return Ok(()),
-            Code::InvalidArgument => Reason::InvalidArgument,
-            Code::ResourceExhausted => Reason::Overloaded,
-            // Clients try again after a timeout. The brokers may be changing their credentials.
-            Code::Unauthenticated => Reason::Timeout,
-            _ => Reason::Internal,
-        };
-        Err(Error::new(reason, status.message().to_owned()))
+        let remote = |leader| forward(leader, &command);
+        match self.router.run_admin(GroupId::METADATA, 0, deadline, retry, local, remote).await? {
+            Err(status) if !matches!(status.code(), Code::AlreadyExists | Code::NotFound) => {
+                Err(rejection(&status))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use mainstay_record::GroupId;
 
 use self::definitions::Definitions;
 use crate::error::{Error, Reason, Result};
-use crate::leader::{Call, LeaderRouter, RetryRule};
+use crate::leader::{Call, Forwarding, LeaderRouter, RetryRule};
 use crate::store::Store;
 
 pub(crate) mod definitions;
@@ -94,12 +94,16 @@ impl Catalog {
     /// The topic with this name. A missing one is created for normal messages, if the configuration allows it.
     pub async fn topic(&self, name: &str, deadline: Instant) -> Result<Topic> {
         let new = |name: &TopicName| {
-            // Dead-letter topics are created together with their consumer group, not on first use.
-            let may_create =
-                self.config.topics.auto_create && !name.as_str().starts_with('%') && !name.is_trace();
-            may_create.then_some((TopicKind::Normal, self.config.topics.queues))
+            self.new_by_use(name, TopicKind::Normal).filter(|_| !name.as_str().starts_with('%'))
         };
         self.topic_or(name, new, deadline).await
+    }
+
+    /// The type and the queues of a topic that a client creates by using it, if the configuration allows that.
+    pub fn new_by_use(&self, name: &TopicName, kind: TopicKind) -> Option<(TopicKind, u32)> {
+        // The topics of a consumer group and the trace topic have settings of their own.
+        let may_create = self.config.topics.auto_create && !name.is_derived() && !name.is_trace();
+        may_create.then_some((kind, self.config.topics.queues))
     }
 
     /// The topic with this name. If it is missing, `new` may give the type and the queues to create it with.
@@ -248,7 +252,7 @@ impl Catalog {
             hops: 0,
             deadline,
             retry: RetryRule::ReadOnly,
-            returns_messages: false,
+            forwarding: Forwarding::Plain,
         };
         self.router.run(call, local, remote).await.map_err(|_| {
             Error::new(

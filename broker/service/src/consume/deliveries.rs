@@ -19,15 +19,20 @@ pub const MAX_RECEIVE_BATCH: u32 = 32;
 /// Longest wait for a message in a broker group that leaves.
 const LEAVING_POLL: Duration = Duration::from_millis(50);
 
+/// The number of messages that a consumer gets at most, if it asks for `wanted`.
+pub fn batch_size(wanted: usize) -> usize {
+    wanted.clamp(1, MAX_RECEIVE_BATCH as usize)
+}
+
 /// What a consumer asks for.
 #[derive(Debug)]
-pub struct ReceiveRequest {
+pub struct ReceiveRequest<'a> {
     pub group: GroupName,
     pub topic: TopicName,
     pub queues: QueueSelection,
     /// Between 1 and [`MAX_RECEIVE_BATCH`] messages are delivered, whatever this says.
     pub max: u32,
-    pub filter: MessageFilter,
+    pub filter: &'a MessageFilter,
     pub visibility_timeout: Duration,
     /// A receive with the id of an earlier one gets the same messages.
     pub attempt_id: Option<String>,
@@ -50,10 +55,10 @@ impl Deliveries {
     ///
     /// A broker group that leaves gets no new messages, so its polls end early: a simple consumer reads nothing from
     /// the other groups meanwhile.
-    pub async fn receive(&self, request: ReceiveRequest, end: Instant) -> Result<Vec<Delivery>> {
+    pub async fn receive(&self, request: ReceiveRequest<'_>, end: Instant) -> Result<Vec<Delivery>> {
         let ReceiveRequest { group, topic, queues, max, filter, visibility_timeout, attempt_id, by } =
             request;
-        let (max, invisible_ms) = (max.clamp(1, MAX_RECEIVE_BATCH), millis(visibility_timeout));
+        let (max, invisible_ms) = (batch_size(max as usize) as u32, millis(visibility_timeout));
         let receive =
             Receive { group, topic, queues, max, filter: filter.tags(), invisible_ms, attempt_id, by };
         let is_leaving = self.topology.is_leaving();
@@ -62,7 +67,7 @@ impl Deliveries {
             match filter {
                 MessageFilter::Tags(_) => self.store.replica.receive(receive, end).await,
                 MessageFilter::Sql(condition) => {
-                    self.store.replica.receive_where(receive, condition, end).await
+                    self.store.replica.receive_where(receive, condition.clone(), end).await
                 }
             }
         };

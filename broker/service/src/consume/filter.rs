@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use mainstay_messaging::sql::Expression;
 use mainstay_messaging::{Filter, Publish};
+use mainstay_node::memory::{Account, Basis, Budget, Held, Purpose};
 use mainstay_replica::matches_filter;
 use parking_lot::Mutex;
 
@@ -56,7 +57,22 @@ pub enum TagSyntax {
 impl MessageFilter {
     pub const ALL: Self = Self::Tags(Filter::All);
 
-    pub fn accepts(&self, message: &Publish) -> bool {
+    /// Reserves the memory of the filter, which may be much larger than the request that brings it. A forwarded
+    /// request has no `account`.
+    pub fn reserve(&self, budget: &Budget, account: Option<&Account>) -> Result<Held> {
+        let Self::Tags(Filter::Tags(tags)) = self else { return Ok(Held::default()) };
+        // The request has one copy, and the replica another.
+        let bytes = 2 * (64 * tags.capacity() + tags.iter().map(String::len).sum::<usize>());
+        let memory = match account {
+            Some(account) => account.try_reserve(Purpose::Poll, Basis::Arrived, bytes),
+            None => budget.polls.try_reserve(bytes).map(Held::from),
+        };
+        memory.ok_or_else(|| {
+            Error::new(Reason::NoMemoryForMessages, "the broker's memory for filters is used up")
+        })
+    }
+
+    pub(super) fn accepts(&self, message: &Publish) -> bool {
         match self {
             Self::Sql(expression) => matches_filter(expression, message),
             Self::Tags(Filter::Tags(tags)) => message.tag.as_ref().is_some_and(|tag| tags.contains(tag)),
@@ -99,6 +115,7 @@ impl Filters {
         }
         tags.sort_unstable();
         tags.dedup();
+        tags.shrink_to_fit();
         Ok(MessageFilter::Tags(Filter::Tags(tags)))
     }
 

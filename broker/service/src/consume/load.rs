@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use mainstay_messaging::classic::{Pulled, QueuedMessage};
 use mainstay_messaging::{
     Delivery, DeliveryOrder, GroupName, MessageKind, Publish, ReceiptHandle, TopicName,
 };
@@ -17,8 +18,9 @@ use mainstay_replica::{LoadError, Seen, StoredMessage};
 use tokio::time::timeout_at;
 use tracing::error;
 
+use super::offsets::PullRequest;
 use crate::compression::Codecs;
-use crate::error::{Error, Result};
+use crate::error::{Error, Reason, Result};
 use crate::publish::limits::{MAX_BODY_BYTES, MAX_PROPERTY_BYTES};
 
 /// Each message is in memory twice: as read from the log, and as encoded for the client.
@@ -119,8 +121,43 @@ impl Loader {
                 withheld.unloaded.extend(deliveries.drain(..).map(|delivery| delivery.handle));
             }
         }
-        self.count_delivered(&target.group, &target.topic, volume);
+        self.replica.traffic().delivered(&target.group, &target.topic, volume);
         Ok((withheld, memory))
+    }
+
+    /// The error for deliveries of which none could be read. Another leader may have replaced their records.
+    pub fn nothing_readable(&self) -> Error {
+        if !self.replica.view().is_leader() {
+            return Error::not_leader();
+        }
+        Error::new(Reason::Internal, "the delivered messages cannot be read from the log")
+    }
+
+    /// Loads the first of the `pulled` messages, and passes those that `request` asks for to `deliver`. Moves
+    /// `pulled.next` back to the first message that it has not looked at.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub async fn load_pulled(
+        &self,
+        request: &PullRequest<'_>,
+        pulled: &mut Pulled,
+        reading: LoadOptions<'_>,
+        mut deliver: impl FnMut(QueuedMessage, StoredMessage),
+    ) -> Result<AnswerReservation> {
+        let records: Vec<_> = pulled.messages.iter().map(|queued| queued.record).collect();
+        let (loaded, memory) = self.load(&records, reading).await?;
+        let (mut unseen, mut volume) = (pulled.messages.iter(), Volume::default());
+        let seen = loaded.into_iter().zip(&mut unseen);
+        for (stored, queued) in
+            seen.filter(|(stored, _)| request.filter.accepts(&stored.publish)).take(request.max)
+        {
+            volume.add(&stored.publish);
+            deliver(*queued, stored);
+        }
+        pulled.next = unseen.next().map_or(pulled.next, |queued| queued.offset);
+        self.replica.traffic().delivered(request.group, &request.queue.topic, volume);
+        Ok(memory)
     }
 
     /// Loads the first of these records, at least one, and stops before one that cannot be read.
@@ -172,11 +209,6 @@ impl Loader {
         if !handles.is_empty() {
             self.replica.give_back(target.group.clone(), target.topic.clone(), handles, seen);
         }
-    }
-
-    /// Counts messages that a consumer gets. [`Self::load_deliveries`] does this itself.
-    pub fn count_delivered(&self, group: &GroupName, topic: &TopicName, volume: Volume) {
-        self.replica.traffic().delivered(group, topic, volume);
     }
 
     async fn load_part(

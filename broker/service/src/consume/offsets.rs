@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use mainstay_messaging::classic::{GroupChange, Pulled, TopicQueue};
 use mainstay_messaging::{
-    Command, GroupName, OffsetBounds, QueueOffset, Readers, Refusal, SetOffset, Verdict,
+    Command, Filter, GroupName, OffsetBounds, QueueOffset, Readers, Refusal, SetOffset, Verdict,
 };
 use mainstay_record::Timestamp;
 use parking_lot::Mutex;
@@ -18,6 +18,9 @@ use super::filter::MessageFilter;
 use super::members::Members;
 use crate::error::{Error, Reason, Result};
 use crate::store::Store;
+
+/// Messages that one scan finds at most, including those that the filter will reject.
+const MAX_SCANNED: usize = 256;
 
 #[derive(Debug)]
 pub struct Offsets {
@@ -209,14 +212,12 @@ impl Offsets {
         self.store.propose(Command::SetOffset(set), deadline).await.map(drop)
     }
 
-    /// Finds the next messages. An offset before the start of the queue means its start.
+    /// Finds the next messages, unfiltered. An offset before the start of the queue means its start.
     pub async fn scan(&self, request: &PullRequest<'_>) -> Result<Pulled> {
-        let (group, queue, from, max) =
-            (request.group.clone(), request.queue.clone(), request.from, request.max);
-        let tags = request.filter.tags();
+        let (group, queue, from) = (request.group.clone(), request.queue.clone(), request.from);
         let found = self.store.read(move |state| {
             let start = state.queue_range(queue.topic.as_str(), queue.id)?.start;
-            state.pull_for(&group, &queue, from.max(start), &tags, max)
+            state.pull_for(&group, &queue, from.max(start), &Filter::All, MAX_SCANNED)
         });
         let pulled = found.await?.ok_or_else(Error::queue_not_found)?;
         if from > pulled.range.end {

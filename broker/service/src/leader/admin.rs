@@ -1,17 +1,18 @@
 //! Forwards calls of Mainstay's own admin API. Their rejections are gRPC statuses, as the errors of the transport are.
 
 use std::error::Error as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{FutureExt, TryFutureExt};
 use mainstay_node::peers::{PeerChannel, clients};
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::outcome::of_change;
+use mainstay_record::GroupId;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
-use super::{Call, LeaderRouter, MAX_HOPS, NoResponse, RetryRule};
-use crate::error::Result;
+use super::{Call, Forwarding, LeaderRouter, MAX_HOPS, NoResponse, RetryRule};
+use crate::error::{Error, Reason, Result};
 
 /// Timeout of an admin call, including the search for the leader.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +40,10 @@ impl LeaderRouter {
     /// another broker.
     pub async fn run_admin<T, Local, Remote>(
         &self,
-        call: Call<Responded<T>>,
+        target: GroupId,
+        hops: u32,
+        deadline: Instant,
+        retry: RetryRule<Responded<T>>,
         local: impl Fn() -> Local,
         remote: impl Fn(AdminClient<PeerChannel>) -> Remote,
     ) -> Result<Responded<T>>
@@ -47,11 +51,34 @@ impl LeaderRouter {
         Local: Future<Output = Result<T>>,
         Remote: Future<Output = Responded<T>>,
     {
-        let is_read = matches!(call.retry, RetryRule::ReadOnly);
-        let remote =
-            |channel| remote(clients::admin(channel)).map(move |response| responded(response, is_read));
-        self.run(call, || local().map_ok(Ok), remote).await
+        let is_read = matches!(retry, RetryRule::ReadOnly);
+        let is_idempotent = matches!(retry, RetryRule::Idempotent);
+        let judge = move |response| match responded(response, is_read)? {
+            // The brokers may be changing their credentials, or the leader may have room in a moment.
+            Err(status)
+                if is_idempotent
+                    && matches!(status.code(), Code::Unauthenticated | Code::ResourceExhausted) =>
+            {
+                Err(NoResponse::Busy(rejection(&status)))
+            }
+            response => Ok(response),
+        };
+        let remote = |channel| remote(clients::admin(channel)).map(judge);
+        let forwarding = if is_read || is_idempotent { Forwarding::Plain } else { Forwarding::AdminChange };
+        self.run(Call { target, hops, deadline, retry, forwarding }, || local().map_ok(Ok), remote).await
     }
+}
+
+/// The rejection by another broker, for a client of this broker.
+pub(crate) fn rejection(status: &Status) -> Error {
+    let reason = match status.code() {
+        Code::InvalidArgument => Reason::InvalidArgument,
+        Code::ResourceExhausted => Reason::Overloaded,
+        // The client's own credentials are right, and clients try again after a timeout.
+        Code::Unauthenticated => Reason::Timeout,
+        _ => Reason::Internal,
+    };
+    Error::new(reason, status.message().to_owned())
 }
 
 fn responded<T>(response: Responded<T>, is_read: bool) -> std::result::Result<Responded<T>, NoResponse> {

@@ -40,8 +40,16 @@ pub struct Call<R> {
     pub hops: u32,
     pub deadline: Instant,
     pub retry: RetryRule<R>,
+    pub forwarding: Forwarding,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Forwarding {
+    Plain,
     /// The response contains messages, which a consumer may read slowly.
-    pub returns_messages: bool,
+    Messages,
+    /// An administrator's change can itself move the leadership, so the replaced leader has until the deadline.
+    AdminChange,
 }
 
 /// Whether a call is attempted again after the leader may have executed it.
@@ -60,6 +68,8 @@ pub enum RetryRule<R> {
 #[derive(Debug)]
 pub enum NoResponse {
     NotExecuted,
+    /// The leader has done nothing, for a cause that may pass. The call fails with this error if the cause lasts.
+    Busy(Error),
     /// The leader may have executed the call. The text says why there is no response.
     Unknown(String),
 }
@@ -95,8 +105,8 @@ impl LeaderRouter {
     /// the start.
     ///
     /// # Errors
-    /// [`Reason::NotLeader`] only for a forwarded call. On the first broker, [`Reason::Timeout`] if no leader responds
-    /// before the deadline or before this broker stops.
+    /// [`Reason::NotLeader`] only for a forwarded call. On the first broker, [`Reason::Timeout`] or
+    /// [`Reason::ReadTimeout`] if no leader responds before the deadline or before this broker stops.
     pub async fn run<R, Local, Remote>(
         &self,
         call: Call<R>,
@@ -111,6 +121,7 @@ impl LeaderRouter {
         let mut view = self.replica.watch();
         // Why an earlier attempt may have been executed.
         let mut earlier: Option<String> = None;
+        let mut last_failure = None;
         loop {
             let attempt = if call.target == self.own && view.borrow_and_update().is_leader() {
                 match local().await {
@@ -124,10 +135,16 @@ impl LeaderRouter {
             };
             match (attempt, &call.retry) {
                 (Ok(result), retry) => return retry.conclude(result, earlier.as_deref()),
-                (Err(NoResponse::NotExecuted), _) | (Err(_), RetryRule::ReadOnly) if call.hops > 0 => {
+                (Err(NoResponse::NotExecuted | NoResponse::Busy(_)), _) | (Err(_), RetryRule::ReadOnly)
+                    if call.hops > 0 =>
+                {
                     return Err(Error::not_leader());
                 }
-                (Err(NoResponse::NotExecuted), _) | (Err(_), RetryRule::ReadOnly) => {}
+                (Err(NoResponse::NotExecuted), _) => {}
+                (Err(NoResponse::Busy(error)), _) => last_failure = Some(error),
+                (Err(NoResponse::Unknown(why)), RetryRule::ReadOnly) => {
+                    last_failure = Some(Error::new(Reason::ReadTimeout, why));
+                }
                 (Err(NoResponse::Unknown(why)), retry)
                     if call.hops > 0 || matches!(retry, RetryRule::Never) =>
                 {
@@ -138,7 +155,7 @@ impl LeaderRouter {
             if self.stop.is_cancelled() || !Box::pin(wait_for_view_change(&mut view, call.deadline)).await {
                 return Err(match earlier {
                     Some(why) => Error::unknown(Reason::Timeout, &why),
-                    None => no_leader_found(call.target),
+                    None => last_failure.unwrap_or_else(|| no_leader_found(call.target)),
                 });
             }
         }
@@ -156,13 +173,14 @@ impl LeaderRouter {
         let Ok(Some(leader)) = timeout_at(deadline, self.cluster.leader(call.target)).await else {
             return Err(NoResponse::NotExecuted);
         };
-        let channel = if call.returns_messages { leader.messages() } else { leader.channel() };
+        let channel =
+            if call.forwarding == Forwarding::Messages { leader.messages() } else { leader.channel() };
         let why = tokio::select! {
             response = timeout_at(deadline, remote(channel)) => match response {
                 Ok(response) => return response.inspect(|_| leader.answered()),
                 Err(_) => "the leader did not answer in time",
             },
-            () = leader_replaced => "another broker leads now",
+            () = leader_replaced, if call.forwarding != Forwarding::AdminChange => "another broker leads now",
         };
         Err(NoResponse::Unknown(why.to_owned()))
     }

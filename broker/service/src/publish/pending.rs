@@ -4,9 +4,7 @@
 
 use std::time::Instant;
 
-use mainstay_messaging::{
-    Command, Encoding, MessageKind, Outcome, Publish, PublishTarget, QueueId, Refusal, Topic,
-};
+use mainstay_messaging::{Command, Encoding, MessageKind, Outcome, Publish, PublishTarget, QueueId, Topic};
 use mainstay_node::config::Config;
 use mainstay_node::host::GroupHandle;
 use mainstay_node::memory::Reservation;
@@ -90,13 +88,7 @@ impl<'a> PendingSend<'a> {
     /// Checks a message and adds it to the next proposal. An error concerns only this message.
     pub async fn push(&mut self, mut message: Publish) -> Result<()> {
         self.limits.check(&message)?;
-        // The state machine has rules of its own for the topics of a consumer group.
-        if !self.topic.name.is_derived()
-            && let Some(refusal) =
-                Refusal::of_kind(&self.topic.name, self.topic.kind, message.kind.topic_kind())
-        {
-            return Err(refusal.into());
-        }
+        self.limits.check_type(&message, self.topic)?;
         self.limits.check_delay(&message, self.now, self.config.limits.max_delay)?;
         if message.encoding != Encoding::Identity {
             let checked = Box::pin(check_compressed(message.encoding, &message.body)).await;

@@ -22,6 +22,7 @@ use mainstay_node::host::{GroupHandle, GroupView, Status};
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::replication::replication_client::ReplicationClient;
+use mainstay_service::LeaderRouter;
 use mainstay_storage::{FileSystem, MemFileSystem};
 use tonic::transport::Channel;
 
@@ -213,6 +214,10 @@ impl Group {
 
     pub(crate) fn handle(&self, index: usize) -> GroupHandle {
         self.nodes[index].broker.as_ref().unwrap().group().clone()
+    }
+
+    pub(crate) fn router(&self, index: usize) -> &LeaderRouter {
+        self.nodes[index].broker.as_ref().unwrap().router()
     }
 
     pub(crate) fn view(&self, index: usize) -> GroupView {
