@@ -78,8 +78,7 @@ async fn deliver(api: &ClassicApi, request: &Request, frame: Frame, mut unsent: 
     };
     let (withheld, memory) =
         Box::pin(loader.load_deliveries(target, deliveries, request.reading(Codecs::CLASSIC), write)).await?;
-    loader.give_back(target, withheld.unreadable, Seen::Maybe);
-    loader.give_back(target, withheld.unloaded, Seen::Never);
+    withheld.into_handles().for_each(|(handles, seen)| loader.give_back(target, handles, seen));
     if writer.body.is_empty() {
         return Err(loader.nothing_readable().into());
     }

@@ -19,7 +19,6 @@ use mainstay_node::memory::AnswerReservation;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::{Message, ReceiveMessageResponse, Status};
 use mainstay_replica::Seen;
-use mainstay_service::Withheld;
 use prost::Message as _;
 
 use crate::GrpcApi;
@@ -149,14 +148,8 @@ impl DeliveryStream {
 
     /// Continues with the next part. Deliveries without a loaded message are returned for redelivery.
     pub(crate) fn set_part(&mut self, part: LoadedPart) {
-        let LoadedPart {
-            messages,
-            withheld: Withheld { unreadable, unloaded },
-            remaining,
-            bytes,
-            reservations,
-        } = part;
-        for (handles, seen) in [(unreadable, Seen::Maybe), (unloaded, Seen::Never)] {
+        let LoadedPart { messages, withheld, remaining, bytes, reservations } = part;
+        for (handles, seen) in withheld.into_handles() {
             self.handles.retain(|handle| !handles.contains(handle));
             self.give_back(handles, seen);
         }

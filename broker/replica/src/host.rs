@@ -62,6 +62,12 @@ pub trait Peers: Send {
     fn known_peers(&self) -> BTreeMap<String, KnownPeer>;
 }
 
+/// Whether an append whose last batch is `last` still takes room after this response. A follower that rejects an append
+/// drops all batches after the index in its response. It may still write earlier ones.
+pub fn stays_in_flight(last: LogIndex, response: &AppendResponse) -> bool {
+    (last > response.index) == response.accepted
+}
+
 /// The health of a replica, sent with every message to another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PeerHealth {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use mainstay_consensus::{Event, Message, Moment, StepError};
 use mainstay_messaging::{Command, Delivery, GroupName, Outcome, ReceiptHandle, Receive, State, TopicName};
-use mainstay_record::{NodeId, Timestamp};
-use mainstay_storage::LogEvent;
+use mainstay_record::{LogIndex, NodeId, Timestamp};
+use mainstay_storage::{Log, LogEvent};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::copy_forward::Copies;
@@ -16,6 +16,7 @@ use super::polls::{FilterEvaluated, HeldPull, PropertyFilter};
 use super::snapshot_transfer::{TransferEnded, TransferStep};
 use super::snapshots::SnapshotWritten;
 use super::view::Status;
+use super::{MAX_BATCH_RECORD_BYTES, RECORD_OVERHEAD};
 
 /// Sends inputs to a replica.
 #[derive(Debug, Clone)]
@@ -36,6 +37,14 @@ impl Inputs {
     /// When the replica has ended.
     pub fn send(&self, input: Input) -> Result<(), Ended> {
         self.0.send(input).map_err(|_| Ended)
+    }
+
+    /// Reports a batch that cannot be read, because another replica may have an intact copy. A batch before the start
+    /// of the log is not lost: its messages were copied forward or deleted.
+    pub fn report_unreadable(&self, log: &Log, index: LogIndex) {
+        if index >= log.first() {
+            let _ = self.send(Input::LogUnreadable);
+        }
     }
 }
 
@@ -129,13 +138,22 @@ pub fn order_deadline(as_of_clock_ms: u64, valid: Duration, now: Moment) -> Resu
 #[derive(Debug)]
 pub struct Proposal {
     pub commands: Vec<Command>,
-    /// The approximate size of the commands in a batch.
+    /// The [`batch_bytes`] of the commands.
     pub bytes: usize,
     pub since: Instant,
     pub deadline: Instant,
     pub reply: oneshot::Sender<Result<Vec<Outcome>, ProposeError>>,
     /// Memory budget of the commands. Held until the proposal is answered.
     pub room: Option<OwnedSemaphorePermit>,
+}
+
+/// Bytes that the commands take in a batch.
+///
+/// # Errors
+/// When the commands do not fit into one batch.
+pub fn batch_bytes(commands: &[Command]) -> Result<usize, ProposeError> {
+    let bytes = commands.iter().map(|command| command.encoded_len_hint() + RECORD_OVERHEAD).sum();
+    if bytes > MAX_BATCH_RECORD_BYTES { Err(ProposeError::TooLarge) } else { Ok(bytes) }
 }
 
 /// A long poll.

@@ -10,6 +10,8 @@ use std::time::Duration;
 use mainstay_messaging::{Metadata, MetadataChanges, Outcome, Revision};
 use mainstay_planted::{Fault, planted};
 
+use super::view::GroupView;
+
 /// How long one call waits for changes.
 const WATCH: Duration = Duration::from_secs(5);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,11 +21,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The next step of a leader. Its result is the next [`SyncEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SyncStep {
-    /// Ask the leader of the metadata group for metadata newer than this version. It may answer after `wait` only, so a
-    /// lost connection is noticed after twice this time.
+    /// Ask the leader of the metadata group for metadata newer than this version. It may answer after `wait` only.
+    /// After `timeout`, the connection counts as lost.
     Watch {
         after: Revision,
         wait: Duration,
+        timeout: Duration,
     },
     /// Write these changes to the log of the own group.
     Propose {
@@ -44,6 +47,26 @@ pub enum SyncEvent {
     Failed(String),
 }
 
+/// How a node responds to [`SyncStep::Watch`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WatchVerdict {
+    /// Only the leader of the metadata group knows the newest metadata.
+    NotLeader,
+    Newer,
+    /// The node holds the call until its wait is over.
+    Unchanged,
+}
+
+impl WatchVerdict {
+    pub fn of(view: &GroupView, applied: &Metadata, after: Revision) -> Self {
+        match (view.leads_metadata(), applied.version > after) {
+            (false, _) => Self::NotLeader,
+            (true, true) => Self::Newer,
+            (true, false) => Self::Unchanged,
+        }
+    }
+}
+
 /// The progress of one leader.
 #[derive(Debug, Default)]
 pub struct MetadataSync {
@@ -61,7 +84,7 @@ impl MetadataSync {
 
     /// `applied` is the metadata that this node has applied last.
     pub fn step(&mut self, event: SyncEvent, applied: &Metadata) -> SyncStep {
-        let watch = SyncStep::Watch { after: applied.version, wait: WATCH };
+        let watch = SyncStep::Watch { after: applied.version, wait: WATCH, timeout: 2 * WATCH };
         match event {
             SyncEvent::Watched(Some(newest)) if newest.version > applied.version => {
                 self.proposed = newest.version;
@@ -117,7 +140,7 @@ mod tests {
     }
 
     fn watch(after: &Metadata) -> SyncStep {
-        SyncStep::Watch { after: after.version, wait: WATCH }
+        SyncStep::Watch { after: after.version, wait: WATCH, timeout: 2 * WATCH }
     }
 
     fn proposed(step: SyncStep) -> Command {

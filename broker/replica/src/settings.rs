@@ -45,10 +45,3 @@ pub struct Settings {
     pub retention: Retention,
     pub open_log: OpenLog,
 }
-
-/// Interval at which a leader looks for half messages whose transaction check is due.
-pub const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Pause after a transaction check could not be recorded.
-pub const TRANSACTION_CHECK_RETRY_DELAY: Duration = Duration::from_secs(3);
-/// Most half messages that are checked together.
-pub const MAX_TRANSACTION_CHECKS: usize = 64;

@@ -1,6 +1,6 @@
 //! The status of a replica and its group: a view that others can watch, and a detailed status on request.
 
-use mainstay_consensus::{Moment, View};
+use mainstay_consensus::{Membership, Moment, View};
 use mainstay_record::{Epoch, GroupId, LogIndex, NodeId, Role};
 
 /// The node that leads, and its name in the configuration once that is known.
@@ -44,6 +44,26 @@ impl GroupView {
     /// Whether the metadata of this node is that of the whole cluster.
     pub fn leads_metadata(&self) -> bool {
         self.group == GroupId::METADATA && self.is_leader()
+    }
+
+    /// Whether this node runs the [`crate::MetadataSync`] for its group.
+    pub fn follows_metadata(&self) -> bool {
+        self.group != GroupId::METADATA && self.is_leader()
+    }
+
+    /// Whether the group has other members than this node.
+    pub fn is_replicated(&self, membership: &Membership) -> bool {
+        membership.members() != [self.node]
+    }
+
+    /// Whether a graceful shutdown begins with a leadership transfer.
+    pub fn must_hand_over(&self, membership: &Membership) -> bool {
+        self.role == Role::Leader && self.is_replicated(membership)
+    }
+
+    /// Whether the leadership transfer of a graceful shutdown is complete.
+    pub fn has_handed_over(&self) -> bool {
+        self.role != Role::Leader && self.leader.is_some()
     }
 }
 

@@ -257,7 +257,8 @@ impl Broker {
     /// Reports not ready and transfers the leadership, but still serves clients.
     pub async fn prepare_stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
-        if self.group.view().role == host::Role::Leader && self.is_replicated().await == Some(true) {
+        let consensus = self.group.status().await.and_then(|status| status.consensus);
+        if consensus.is_some_and(|consensus| self.group.view().must_hand_over(&consensus.membership)) {
             self.transfer_leadership().await;
         }
     }
@@ -283,7 +284,7 @@ impl Broker {
     /// Whether the group has other members now. `None` before this broker has joined it.
     pub async fn is_replicated(&self) -> Option<bool> {
         let consensus = self.group.status().await?.consensus?;
-        Some(consensus.membership.members() != [self.group.view().node])
+        Some(self.group.view().is_replicated(&consensus.membership))
     }
 
     async fn transfer_leadership(&self) {
@@ -292,7 +293,7 @@ impl Broker {
             return;
         }
         let mut views = self.group.watch();
-        let transferred = views.wait_for(|view| view.role != host::Role::Leader && view.leader.is_some());
+        let transferred = views.wait_for(host::GroupView::has_handed_over);
         match tokio::time::timeout(STEP_DOWN_TIMEOUT, transferred).await {
             Ok(_) => tracing::info!("leadership transferred"),
             Err(_) => tracing::warn!("leadership transfer timed out"),

@@ -42,9 +42,7 @@ pub use self::catalog::{Catalog, DeliveryPolicy, wire};
 pub use self::compression::Codecs;
 pub use self::consume::deliveries::{Deliveries, MAX_RECEIVE_BATCH, ReceiveRequest, batch_size};
 pub use self::consume::filter::{Filters, MessageFilter, TagSyntax};
-pub use self::consume::load::{
-    COPIES_PER_MESSAGE, DeliveryTarget, LoadOptions, Loader, Withheld, matches_delivery,
-};
+pub use self::consume::load::{COPIES_PER_MESSAGE, LoadOptions, Loader};
 pub use self::consume::members::Members;
 pub use self::consume::offsets::{Offsets, Position, PullRequest};
 pub use self::consume::reset::{QueueReset, Resets};
@@ -62,7 +60,8 @@ pub use self::publish::{GroupChoice, MESSAGE_GROUP, Publisher};
 pub use self::quarantine::{Quarantine, QuarantineContents, QuarantinedPublish};
 pub use self::topology::{Topology, broker_name, seen_from};
 pub use self::transactions::Transactions;
-pub use self::transactions::checks::{Producers, Question};
+pub use self::transactions::checks::Producers;
+pub use mainstay_replica::{DeliveryTarget, Question, Withheld, matches_delivery};
 
 /// The parts of the service. Each holds what it needs.
 #[derive(Debug)]

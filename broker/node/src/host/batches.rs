@@ -25,11 +25,6 @@ impl BatchReader {
     pub(super) const fn new(log: Log) -> Self {
         Self { log, reads: Semaphore::const_new(MAX_PARALLEL_READS) }
     }
-
-    /// Index of the oldest batch in the log.
-    pub(super) fn first(&self) -> LogIndex {
-        self.log.first()
-    }
 }
 
 /// The batches of a few records. Searched linearly.
@@ -62,9 +57,9 @@ impl Batches {
         Self { read }
     }
 
-    /// Whether a batch from `first` on could not be read.
-    pub(super) fn any_unreadable_from(&self, first: LogIndex) -> bool {
-        self.read.iter().any(|(index, batch)| *index >= first && batch.is_err())
+    /// The newest batch that could not be read.
+    pub(super) fn last_unreadable(&self) -> Option<LogIndex> {
+        self.read.iter().filter(|(_, batch)| batch.is_err()).map(|(index, _)| *index).max()
     }
 
     /// The batch of `record`.

@@ -32,10 +32,12 @@ use mainstay_replica::Poll;
 use mainstay_replica::PropertyFilter;
 use mainstay_replica::Proposal;
 use mainstay_replica::ProposeError;
+use mainstay_replica::RECORD_OVERHEAD;
 use mainstay_replica::ReceiveError;
 use mainstay_replica::Seen;
 use mainstay_replica::StoredMessage;
 use mainstay_replica::Undelivered;
+use mainstay_replica::batch_bytes;
 use mainstay_replica::detach_body;
 use mainstay_replica::read_message;
 use mainstay_replica::read_messages;
@@ -54,9 +56,6 @@ use crate::memory::Reservation;
 use crate::memory::unusual_field_bytes;
 use crate::metrics::Traffic;
 use crate::spans;
-
-/// Bytes that a record takes in a batch in addition to its content.
-const RECORD_OVERHEAD: usize = 16;
 
 #[derive(Clone)]
 pub struct GroupHandle {
@@ -204,11 +203,9 @@ impl GroupHandle {
         records.iter().map(|record| read_message(batches.of(*record)?, *record)).collect()
     }
 
-    /// Reports unreadable batches to the replica, because another replica may have intact copies. Batches before the
-    /// log start offset are not lost: their messages were copied forward or deleted.
     fn report_unreadable(&self, batches: &Batches) {
-        if batches.any_unreadable_from(self.shared.batches.first()) {
-            let _ = self.send(Input::LogUnreadable);
+        if let Some(index) = batches.last_unreadable() {
+            self.shared.inputs.report_unreadable(&self.shared.log, index);
         }
     }
 
@@ -318,10 +315,4 @@ impl GroupHandle {
     fn send(&self, input: Input) -> Result<(), ProposeError> {
         self.shared.inputs.send(input).map_err(|_| ProposeError::ShuttingDown)
     }
-}
-
-/// Bytes that the commands take in a batch.
-fn batch_bytes(commands: &[Command]) -> Result<usize, ProposeError> {
-    let bytes = commands.iter().map(|command| command.encoded_len_hint() + RECORD_OVERHEAD).sum();
-    if bytes > MAX_BATCH_RECORD_BYTES { Err(ProposeError::TooLarge) } else { Ok(bytes) }
 }

@@ -90,7 +90,7 @@ impl KnownUsers {
 
     /// `None` if the leader of the metadata group does not answer.
     async fn fetch(&self, cluster: &Cluster) -> Option<()> {
-        if let Some(newer) = fetch_newer(cluster, self.newest().version, Duration::ZERO).await.ok()? {
+        if let Some(newer) = fetch_newer(cluster, self.newest().version, Duration::ZERO, None).await.ok()? {
             self.fetched.store(Arc::new(newer));
         }
         Some(())

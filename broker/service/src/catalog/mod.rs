@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use mainstay_messaging::{
     Command, ConsumerGroup, CreateGroup, CreateTopic, DeliveryOrder, GroupName, Metadata, QueueCount,
-    RetryPolicy, StartPosition, Topic, TopicKind, TopicName,
+    RetryPolicy, Revision, StartPosition, Topic, TopicKind, TopicName,
 };
 use mainstay_node::config::{Config, DeliveryStart};
 use mainstay_node::peers::clients;
 use mainstay_proto::control::{WatchMetadataRequest, WatchMetadataResponse};
 use mainstay_record::GroupId;
+use mainstay_replica::WatchVerdict;
 
 use self::definitions::Definitions;
 use crate::error::{Error, Reason, Result};
@@ -180,19 +181,18 @@ impl Catalog {
     }
 
     /// Waits for metadata newer than the caller's, and returns it. Returns only the version when the wait is over.
-    ///
-    /// Only the leader of the metadata group responds, because it alone knows the newest metadata.
     pub async fn watch(&self, request: WatchMetadataRequest) -> Result<WatchMetadataResponse> {
         let until = Instant::now() + Duration::from_millis(request.wait_ms).min(MAX_WATCH);
-        while self.store.replica.view().leads_metadata() {
-            let metadata = self.metadata();
-            if metadata.version.0 > request.after_version {
-                return Ok(wire::metadata_to_wire(&metadata));
+        loop {
+            let (view, metadata) = (self.store.replica.view(), self.metadata());
+            match WatchVerdict::of(&view, &metadata, Revision(request.after_version)) {
+                WatchVerdict::NotLeader => break,
+                WatchVerdict::Newer => return Ok(wire::metadata_to_wire(&metadata)),
+                WatchVerdict::Unchanged if Instant::now() >= until => {
+                    return Ok(WatchMetadataResponse { version: metadata.version.0, ..Default::default() });
+                }
+                WatchVerdict::Unchanged => tokio::time::sleep(APPLIED_POLL_INTERVAL).await,
             }
-            if Instant::now() >= until {
-                return Ok(WatchMetadataResponse { version: metadata.version.0, ..Default::default() });
-            }
-            tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
         }
         Err(Error::new(Reason::NotLeader, format!("{} does not lead the metadata group", self.config.member)))
     }

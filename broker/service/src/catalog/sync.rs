@@ -14,16 +14,13 @@ use tonic::Request;
 
 use super::wire;
 
-/// Runs until the broker stops. Returns at once in the metadata group itself.
+/// Runs until the broker stops.
 pub async fn sync_metadata(config: Arc<Config>, group: GroupHandle, cluster: Cluster) {
-    if config.group == GroupId::METADATA {
-        return;
-    }
     let mut view = group.watch();
     let (mut sync, mut problems) = (MetadataSync::default(), ProblemLog::default());
     let mut event = SyncEvent::Ready;
     loop {
-        if !view.borrow_and_update().is_leader() {
+        if !view.borrow_and_update().follows_metadata() {
             if view.changed().await.is_err() {
                 return;
             }
@@ -38,8 +35,8 @@ pub async fn sync_metadata(config: Arc<Config>, group: GroupHandle, cluster: Clu
 
 async fn run(step: SyncStep, group: &GroupHandle, cluster: &Cluster) -> SyncEvent {
     match step {
-        SyncStep::Watch { after, wait } => {
-            let newer = fetch_newer(cluster, after, wait).await;
+        SyncStep::Watch { after, wait, timeout } => {
+            let newer = fetch_newer(cluster, after, wait, Some(timeout)).await;
             if let Ok(Some(newer)) = &newer {
                 tracing::info!(version = newer.version.0, "syncing newer metadata from the metadata group");
             }
@@ -61,12 +58,13 @@ pub(crate) async fn fetch_newer(
     cluster: &Cluster,
     after: Revision,
     wait: Duration,
+    timeout: Option<Duration>,
 ) -> std::result::Result<Option<Metadata>, String> {
     let leader = cluster.leader(GroupId::METADATA).await.ok_or("the metadata group has no leader")?;
     let mut request =
         Request::new(WatchMetadataRequest { after_version: after.0, wait_ms: wait.as_millis() as u64 });
-    if !wait.is_zero() {
-        request.set_timeout(wait * 2);
+    if let Some(timeout) = timeout {
+        request.set_timeout(timeout);
     }
     let response = clients::admin(leader.channel()).watch_metadata(request).await;
     let response = response.map_err(|status| status.message().to_owned())?.into_inner();

@@ -1,22 +1,17 @@
 //! Loads messages from the log for consumers, a part at a time and within the memory budget.
-//!
-//! Invariant: in a FIFO consumer group, no message passes one that cannot be read.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
 use mainstay_messaging::classic::{Pulled, QueuedMessage};
-use mainstay_messaging::{
-    Delivery, DeliveryOrder, GroupName, MessageKind, Publish, ReceiptHandle, TopicName,
-};
+use mainstay_messaging::{Delivery, GroupName, Publish, ReceiptHandle, TopicName};
 use mainstay_node::connection::ConnectionHandle;
 use mainstay_node::host::GroupHandle;
 use mainstay_node::memory::{AnswerReservation, AnswerShares};
 use mainstay_node::metrics::Volume;
 use mainstay_record::RecordId;
-use mainstay_replica::{LoadError, Seen, StoredMessage};
+use mainstay_replica::{DeliveryTarget, LoadError, Seen, StoredMessage, Withheld, readable_prefix};
 use tokio::time::timeout_at;
-use tracing::error;
 
 use super::offsets::PullRequest;
 use crate::compression::Codecs;
@@ -64,23 +59,6 @@ pub struct LoadOptions<'a> {
     pub until: Instant,
 }
 
-/// The consumer group and the topic of deliveries.
-#[derive(Debug, Clone)]
-pub struct DeliveryTarget {
-    pub group: GroupName,
-    pub order: DeliveryOrder,
-    pub topic: TopicName,
-}
-
-/// Deliveries that the consumer does not get. They have to be given back.
-#[derive(Debug, Default)]
-pub struct Withheld {
-    /// Their messages cannot be read. That counts as an attempt, so that they become dead letters and block no others.
-    pub unreadable: Vec<ReceiptHandle>,
-    /// Their messages were not loaded for lack of memory, or must wait for an unreadable one.
-    pub unloaded: Vec<ReceiptHandle>,
-}
-
 type Loaded = Vec<std::result::Result<StoredMessage, LoadError>>;
 
 impl Loader {
@@ -101,26 +79,11 @@ impl Loader {
     ) -> Result<(Withheld, AnswerReservation)> {
         let records: Vec<_> = deliveries.iter().map(|delivery| delivery.record).collect();
         let (loaded, memory) = self.load_part(&records, reading).await?;
-        let (mut withheld, mut volume) = (Withheld::default(), Volume::default());
-        for loaded in loaded {
-            let Some(delivery) = deliveries.pop_front() else { break };
-            match loaded {
-                Ok(stored) if matches_delivery(&stored, &delivery, &target.topic) => {
-                    volume.add(&stored.publish);
-                    deliver(&delivery, stored);
-                    continue;
-                }
-                Ok(_) => {
-                    error!(record = %delivery.record, "the log has another record in place of a delivered message")
-                }
-                Err(error) => error!(%error, "cannot read a delivered message from the log"),
-            }
-            withheld.unreadable.push(delivery.handle);
-            if target.order == DeliveryOrder::Fifo {
-                // Any later message may be in the same message group, and would overtake this one.
-                withheld.unloaded.extend(deliveries.drain(..).map(|delivery| delivery.handle));
-            }
-        }
+        let mut volume = Volume::default();
+        let withheld = target.deliver_readable(deliveries, loaded, |delivery, stored| {
+            volume.add(&stored.publish);
+            deliver(delivery, stored);
+        });
         self.replica.traffic().delivered(&target.group, &target.topic, volume);
         Ok((withheld, memory))
     }
@@ -175,10 +138,7 @@ impl Loader {
         if self.replica.view().epoch != epoch {
             return Err(Error::not_leader());
         }
-        if let Some(Err(error)) = loaded.first() {
-            return Err(error.clone().into());
-        }
-        Ok((loaded.into_iter().map_while(|stored| stored.ok()).collect(), memory))
+        Ok((readable_prefix(loaded)?, memory))
     }
 
     /// Loads the message in a record that a client has named. `None` if the log has not come that far.
@@ -230,25 +190,4 @@ impl Loader {
         }
         Err(Error::no_memory_for_messages())
     }
-}
-
-/// Whether `stored` is the message of a delivery from `topic`. After a forced promotion, the log may have another
-/// record in its place.
-pub fn matches_delivery(stored: &StoredMessage, delivery: &Delivery, topic: &TopicName) -> bool {
-    let StoredMessage { publish, stored_at, .. } = stored;
-    // A dead letter refers to the record of the original message.
-    let is_in_queue = if topic.is_derived() {
-        !publish.topic.is_derived() || publish.classic.is_some()
-    } else {
-        publish.topic == *topic && publish.queue == delivery.queue
-    };
-    let matches_time = match publish.kind {
-        MessageKind::Normal | MessageKind::Fifo { .. } | MessageKind::Priority { .. }
-            if !topic.is_derived() =>
-        {
-            *stored_at == delivery.stored_at
-        }
-        _ => *stored_at <= delivery.stored_at,
-    };
-    is_in_queue && matches_time
 }

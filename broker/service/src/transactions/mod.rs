@@ -10,7 +10,7 @@ use mainstay_messaging::{
 use mainstay_proto::control::{ListTransactionsResponse, PendingTransaction};
 use mainstay_record::{RecordId, Timestamp};
 
-use self::checks::{Checker, Producers};
+use self::checks::Producers;
 use crate::error::{Error, Reason, Result};
 use crate::store::Store;
 
@@ -62,7 +62,7 @@ impl Transactions {
 
     /// Asks producers about half messages without a decision whenever this broker leads. Never returns.
     pub async fn run_checks(&self, grpc: impl Producers, classic: impl Producers) {
-        Checker { store: &self.store, grpc, classic }.run().await;
+        checks::run(&self.store.replica, grpc, classic).await;
     }
 
     /// The open and the dropped transactions of a topic in this broker group.

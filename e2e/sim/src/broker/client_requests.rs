@@ -7,12 +7,12 @@ use mainstay_consensus::Moment;
 use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::Expression;
 use mainstay_messaging::{
-    Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, Publish, QueueOffset, Receive, TopicName,
+    Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, QueueOffset, Receive, TopicName,
 };
 use mainstay_record::RecordId;
 use mainstay_replica::{
-    Clock, Input as ReplicaInput, Poll, PropertyFilter, Proposal, ProposeError, ReceiveError, Seen,
-    Undelivered, read_message,
+    Clock, DeliveryTarget, Input as ReplicaInput, LoadError, Poll, PropertyFilter, Proposal, ProposeError,
+    ReceiveError, StoredMessage, Undelivered, batch_bytes, matches_delivery, read_message, readable_prefix,
 };
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
@@ -22,7 +22,7 @@ use crate::plan::{Fault, Plan};
 use crate::wire::{Call, PullResult, ReceivedMessage, Reply, Request, RequestId};
 
 /// How long a client waits for a proposal.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) type PendingOutcomes = Receiver<Result<Vec<Outcome>, ProposeError>>;
 type PendingDeliveries = Receiver<Result<Vec<Delivery>, ReceiveError>>;
@@ -50,6 +50,15 @@ fn answered<R: Clone, T>(waiting: &mut Vec<(R, Receiver<T>)>) -> Vec<(R, Option<
         }
     });
     answered
+}
+
+/// The outcome of a proposal, once the replica has answered or dropped it.
+pub(super) fn try_outcome(pending: &mut PendingOutcomes) -> Option<Result<Outcome, ProposeError>> {
+    match pending.try_recv() {
+        Ok(outcomes) => outcomes.map(|mut outcomes| outcomes.pop()).transpose(),
+        Err(TryRecvError::Closed) => Some(Err(ProposeError::LeadershipLost)),
+        Err(TryRecvError::Empty) => None,
+    }
 }
 
 impl Broker {
@@ -85,27 +94,26 @@ impl Broker {
         };
         let from = state.committed_offset(group.as_str(), queue).unwrap_or(QueueOffset(0));
         let Some((group, pulled)) =
-            state.classic_groups().get(group).zip(state.pull(queue, from, &Filter::All, 8))
+            state.classic_groups().get(group).zip(state.pull_for(group, queue, from, &Filter::All, 8))
         else {
             return Reply::Pulled(None);
         };
-        let Some(messages) = pulled.messages.iter().map(|queued| self.message(queued.record)).collect()
-        else {
-            self.send(ReplicaInput::LogUnreadable);
+        let loaded = pulled.messages.iter().map(|queued| self.message(queued.record)).collect();
+        let Ok(messages) = readable_prefix(loaded) else {
             return Reply::Unknown("the log cannot be read");
         };
         Reply::Pulled(Some(PullResult {
             members: group.members.keys().cloned().collect(),
-            messages,
-            next: pulled.next,
+            next: pulled.messages.get(messages.len()).map_or(pulled.next, |unread| unread.offset),
+            messages: messages.into_iter().map(|stored| stored.publish).collect(),
         }))
     }
 
     pub(super) fn propose(&self, command: Command, timeout: Duration) -> PendingOutcomes {
         let (reply, answer) = oneshot::channel();
-        let (bytes, since) = (command.encoded_len_hint(), self.host.instant());
+        let (commands, since) = (vec![command], self.host.instant());
         let deadline = since + timeout;
-        let commands = vec![command];
+        let bytes = batch_bytes(&commands).unwrap_or_else(|error| panic!("{error}"));
         self.send(ReplicaInput::Propose(Proposal { commands, bytes, since, deadline, reply, room: None }));
         answer
     }
@@ -128,7 +136,7 @@ impl Broker {
                     if !deliveries.is_empty() {
                         self.note_answer(context);
                     }
-                    self.load(&group, &topic, &deliveries, context)
+                    self.load(group, topic, deliveries, context)
                 }
                 Some(Err(ReceiveError::Refused(why))) => Reply::Done(Outcome::Refused(why)),
                 Some(Err(ReceiveError::Propose(error))) => refusal(&error, context),
@@ -147,47 +155,41 @@ impl Broker {
         }
     }
 
-    /// Reads the messages of deliveries. Unreadable ones are delivered again, by another leader if there is one. As
-    /// in a real broker, an answer for a FIFO consumer group ends at the first of them.
+    /// Reads the messages of deliveries, and gives back those that the consumer does not get.
     fn load(
         &self,
-        group: &GroupName,
-        topic: &TopicName,
-        deliveries: &[Delivery],
+        group: GroupName,
+        topic: TopicName,
+        deliveries: Vec<Delivery>,
         context: &mut Context<'_>,
     ) -> Reply {
-        let (mut messages, mut is_damaged) = (Vec::new(), false);
-        let (mut rest, mut unreadable) = (deliveries.iter(), Vec::new());
-        for delivery in rest.by_ref() {
+        let loaded: Vec<_> = deliveries.iter().map(|delivery| self.message(delivery.record)).collect();
+        for (delivery, stored) in deliveries.iter().zip(&loaded) {
             context.oracle.delivered(context.node, delivery.record.index);
-            if let Some(message) = self.message(delivery.record) {
-                messages.push(ReceivedMessage { delivery: *delivery, message });
-            } else {
-                unreadable.push(delivery.handle);
-                is_damaged |= delivery.record.index >= self.reader.log.first();
-                let metadata = self.reader.metadata.load();
-                if metadata.group(group.as_str()).is_some_and(|group| group.order == DeliveryOrder::Fifo) {
-                    break;
-                }
+            // No time has passed since the delivery, so withholding a wrong record would only hide a bug.
+            if stored.as_ref().is_ok_and(|stored| !matches_delivery(stored, delivery, &topic)) {
+                context.oracle.violated("delivers-own-record", format!("another message is in {delivery:?}"));
             }
         }
-        let unloaded = rest.map(|delivery| delivery.handle).collect();
-        for (handles, seen) in [(unreadable, Seen::Maybe), (unloaded, Seen::Never)] {
-            if !handles.is_empty() {
-                let (group, topic) = (group.clone(), topic.clone());
-                self.send(ReplicaInput::GiveBack(Undelivered { group, topic, handles, seen }));
-            }
+        let order = self.reader.metadata.load().group(group.as_str()).map(|group| group.order);
+        let target = DeliveryTarget { group, order: order.unwrap_or(DeliveryOrder::Concurrent), topic };
+        let (mut messages, delivered) = (Vec::new(), deliveries.len());
+        let withheld = target.deliver_readable(&mut deliveries.into(), loaded, |delivery, stored| {
+            messages.push(ReceivedMessage { delivery: *delivery, message: stored.publish });
+        });
+        for (handles, seen) in withheld.into_handles() {
+            let DeliveryTarget { group, topic, .. } = target.clone();
+            self.send(ReplicaInput::GiveBack(Undelivered { group, topic, handles, seen }));
         }
-        let unreadable = deliveries.len() - messages.len();
-        if is_damaged {
-            self.send(ReplicaInput::LogUnreadable);
-        }
-        Reply::Messages { messages, unreadable }
+        Reply::Messages { unreadable: delivered - messages.len(), messages }
     }
 
-    pub(super) fn message(&self, record: RecordId) -> Option<Publish> {
-        let batch = self.reader.log.batch(record.index).ok()?;
-        read_message(&batch, record).ok().map(|stored| stored.publish)
+    pub(super) fn message(&self, record: RecordId) -> Result<StoredMessage, LoadError> {
+        let batch = self.reader.log.batch(record.index).map_err(|error| {
+            self.inputs.report_unreadable(&self.reader.log, record.index);
+            LoadError::Unreadable { record, error: error.to_string().into() }
+        })?;
+        read_message(&batch, record)
     }
 }
 

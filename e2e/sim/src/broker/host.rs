@@ -9,6 +9,7 @@ use mainstay_messaging::{Command, FeatureLevel, Outcome};
 use mainstay_record::{Batch, LogIndex, NodeId, Timestamp};
 use mainstay_replica::{
     Clock, Host, Job, Jobs, KnownPeer, Metrics, PeerHealth, Peers, ReadHandle, Replica, SnapshotTransfer,
+    stays_in_flight,
 };
 use parking_lot::Mutex;
 
@@ -208,7 +209,7 @@ impl Peers for SimulatedHost {
 
     fn answered(&self, from: NodeId, response: &AppendResponse) {
         if let Some(Window(window)) = self.shared.lock().windows.get_mut(&from) {
-            window.retain(|(last, _)| (*last > response.index) == response.accepted);
+            window.retain(|(last, _)| stays_in_flight(*last, response));
         }
     }
 

@@ -2,11 +2,9 @@
 
 use mainstay_consensus::Moment;
 use mainstay_messaging::{Command, Revision};
-use mainstay_record::GroupId;
-use mainstay_replica::{MetadataSync, SyncEvent, SyncStep};
-use tokio::sync::oneshot::error::TryRecvError;
+use mainstay_replica::{MetadataSync, SyncEvent, SyncStep, WatchVerdict};
 
-use super::client_requests::PendingOutcomes;
+use super::client_requests::{PendingOutcomes, try_outcome};
 use super::{Broker, Context, Effect};
 use crate::post::WatchAnswer;
 
@@ -58,33 +56,27 @@ impl MetadataFollower {
                 Some(Err(why)) => Some(SyncEvent::Failed(why)),
                 None => (*until <= now).then(|| SyncEvent::Failed("no answer in time".to_owned())),
             },
-            Pending::Outcome(outcomes) => match outcomes.try_recv() {
-                Ok(Ok(outcomes)) => outcomes.into_iter().next().map(SyncEvent::Proposed),
-                Ok(Err(error)) => Some(SyncEvent::Failed(error.to_string())),
-                Err(TryRecvError::Closed) => Some(SyncEvent::Failed("the replica has ended".to_owned())),
-                Err(TryRecvError::Empty) => None,
-            },
+            Pending::Outcome(outcomes) => try_outcome(outcomes).map(|outcome| {
+                outcome.map_or_else(|error| SyncEvent::Failed(error.to_string()), SyncEvent::Proposed)
+            }),
         }
     }
 }
 
 impl Broker {
     pub(super) fn follow_metadata(&mut self, context: &mut Context<'_>) {
-        if context.plan.group == GroupId::METADATA {
-            return;
-        }
-        if !self.reader.view.borrow().is_leader() {
+        let Some(event) = self.metadata.event(context.now) else { return };
+        if !self.reader.view.borrow().follows_metadata() {
             self.metadata.pending = Pending::Leadership;
             return;
         }
-        let Some(event) = self.metadata.event(context.now) else { return };
         self.metadata.asked += usize::from(matches!(event, SyncEvent::Failed(_)));
         let applied = self.reader.metadata.load_full();
         self.metadata.pending = match self.metadata.sync.step(event, &applied) {
-            SyncStep::Watch { after, wait } => {
+            SyncStep::Watch { after, wait, timeout } => {
                 let asked = self.metadata.asked;
                 context.effects.push(Effect::WatchMetadata { asked, after, wait });
-                Pending::Answer { until: context.now.plus(wait * 2) }
+                Pending::Answer { until: context.now.plus(timeout) }
             }
             SyncStep::Propose { changes, timeout } => {
                 Pending::Outcome(self.propose(Command::ChangeMetadata(changes), timeout))
@@ -95,10 +87,11 @@ impl Broker {
 
     /// The answer to a node of another group that asks for metadata newer than `after`.
     pub(crate) fn newer_metadata(&self, after: Revision) -> WatchAnswer {
-        if !self.reader.view.borrow().leads_metadata() {
-            return Err("this node does not lead the metadata group".to_owned());
-        }
         let metadata = self.reader.metadata.load_full();
-        Ok((metadata.version > after).then(|| (*metadata).clone()))
+        match WatchVerdict::of(&self.reader.view.borrow(), &metadata, after) {
+            WatchVerdict::NotLeader => Err("this node does not lead the metadata group".to_owned()),
+            WatchVerdict::Newer => Ok(Some((*metadata).clone())),
+            WatchVerdict::Unchanged => Ok(None),
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! A simulated broker process: a real replica on a simulated clock, disk and network, with the few parts of the server
-//! that it needs.
+//! A simulated broker process: a real replica on a simulated clock, disk and network, and the duties of a broker
+//! around it. `mainstay_replica` makes the decisions of these duties. Only the waiting and the transport are here.
 //!
 //! Each call of [`Broker::take`] passes one input to the replica and runs one step.
 
@@ -201,6 +201,7 @@ impl Broker {
         self.transfers.begin(self.host.take_transfers(), context);
         self.work_disk(context);
         self.answer(context);
+        self.check_half_messages(context);
         self.follow_metadata(context);
         self.transfers.forward_answers(&self.inputs, context);
         self.collect(context);

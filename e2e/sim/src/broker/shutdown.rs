@@ -1,8 +1,7 @@
 //! A graceful shutdown like that of a real broker: leadership transfer, drain, close.
 
 use mainstay_consensus::{Event, Moment};
-use mainstay_record::Role;
-use mainstay_replica::{DRAIN_TIMEOUT, Input as ReplicaInput, STEP_DOWN_TIMEOUT};
+use mainstay_replica::{DRAIN_TIMEOUT, Input as ReplicaInput, OrderError, STEP_DOWN_TIMEOUT};
 use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
 
 use super::{Broker, Context, Effect};
@@ -11,6 +10,8 @@ use super::{Broker, Context, Effect};
 pub(super) enum Shutdown {
     #[default]
     No,
+    /// Waits until the replica has accepted or rejected the leadership transfer.
+    SteppingDown(Receiver<Result<(), OrderError>>),
     /// Waits until another node leads, but not longer than `until`.
     TransferringLeadership { until: Moment },
     /// Waits until all requests are answered, but not longer than `until`.
@@ -23,7 +24,7 @@ impl Shutdown {
     pub(super) const fn next(&self) -> Option<Moment> {
         match self {
             Self::TransferringLeadership { until } | Self::Draining { until, .. } => Some(*until),
-            Self::No | Self::Closing => None,
+            Self::No | Self::SteppingDown(_) | Self::Closing => None,
         }
     }
 }
@@ -33,10 +34,11 @@ impl Broker {
         if !matches!(self.shutdown, Shutdown::No) {
             return;
         }
-        let leads = self.reader.view.borrow().role == Role::Leader;
-        if leads && self.view(context.now).is_some_and(|view| view.membership.members() != [self.id()]) {
-            drop(self.order(Event::StepDown { to: None }));
-            self.shutdown = Shutdown::TransferringLeadership { until: context.now.plus(STEP_DOWN_TIMEOUT) };
+        if self
+            .view(context.now)
+            .is_some_and(|core| self.reader.view.borrow().must_hand_over(&core.membership))
+        {
+            self.shutdown = Shutdown::SteppingDown(self.order(Event::StepDown { to: None }));
         } else {
             self.drain(context);
         }
@@ -51,9 +53,16 @@ impl Broker {
     /// `stop` is the result of the replica's last step.
     pub(super) fn advance_stop(&mut self, stop: Option<oneshot::Sender<()>>, context: &mut Context<'_>) {
         match &mut self.shutdown {
+            Shutdown::SteppingDown(answer) => match answer.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                Ok(Ok(())) => {
+                    let until = context.now.plus(STEP_DOWN_TIMEOUT);
+                    self.shutdown = Shutdown::TransferringLeadership { until };
+                }
+                Ok(Err(_)) | Err(TryRecvError::Closed) => self.drain(context),
+            },
             Shutdown::TransferringLeadership { until } => {
-                let view = self.reader.view.borrow().clone();
-                if (view.role != Role::Leader && view.leader.is_some()) || context.now >= *until {
+                if self.reader.view.borrow().has_handed_over() || context.now >= *until {
                     self.drain(context);
                 }
             }

@@ -1,86 +1,78 @@
-//! Transaction checks: as in a real broker, the leader asks producers about half messages without a decision, and
-//! records that in the log.
+//! Asks producers about half messages: carries out the steps of the product's [`TransactionChecker`].
 
 use mainstay_consensus::Moment;
-use mainstay_messaging::{Check, Command, HalfMessage, NoteChecks, TopicKind, TopicName};
-use mainstay_replica::{
-    Input as ReplicaInput, MAX_TRANSACTION_CHECKS, TRANSACTION_CHECK_INTERVAL, TRANSACTION_CHECK_RETRY_DELAY,
-};
-use tokio::sync::oneshot::{self, Receiver, error::TryRecvError};
+use mainstay_messaging::{Check, Command, HalfMessage, TopicKind};
+use mainstay_replica::{CheckEvent, CheckStep, Input as ReplicaInput, Question, TransactionChecker};
+use tokio::sync::oneshot::{self, Receiver};
 
-use super::client_requests::{PendingOutcomes, TIMEOUT};
+use super::client_requests::{PendingOutcomes, try_outcome};
 use super::{Broker, Context, Effect};
+use crate::client::send_id;
 
-#[derive(Debug, Default)]
+/// The step that is not finished.
+#[derive(Debug)]
+enum PendingCheck {
+    Due(Receiver<Vec<HalfMessage>>),
+    Outcome(PendingOutcomes),
+    Pause { until: Moment },
+}
+
+#[derive(Debug)]
 pub(super) struct TransactionChecks {
-    /// `None` if no topic accepts half messages.
-    next_check: Option<Moment>,
-    due: Option<Receiver<Vec<HalfMessage>>>,
-    /// Proposals that record checks. Until they are answered, no other checks are sent.
-    recording: Vec<PendingOutcomes>,
+    checker: TransactionChecker,
+    pending: PendingCheck,
 }
 
 impl TransactionChecks {
     pub(super) fn new(context: &Context<'_>) -> Self {
         let wanted = context.plan.topics.contains(&TopicKind::Transaction);
-        Self { next_check: wanted.then_some(context.now), due: None, recording: Vec::new() }
+        let until = if wanted { context.now } else { Moment::NEVER };
+        Self { checker: TransactionChecker::default(), pending: PendingCheck::Pause { until } }
     }
 
-    pub(super) fn next(&self) -> Option<Moment> {
-        self.next_check.filter(|_| self.recording.is_empty())
+    pub(super) const fn next(&self) -> Option<Moment> {
+        if let PendingCheck::Pause { until } = self.pending { Some(until) } else { None }
     }
 
-    fn remove_recorded(&mut self, now: Moment) {
-        self.recording.retain_mut(|note| match note.try_recv() {
-            Err(TryRecvError::Empty) => true,
-            Ok(Ok(_)) => false,
-            Ok(Err(_)) | Err(TryRecvError::Closed) => {
-                self.next_check = Some(now.plus(TRANSACTION_CHECK_RETRY_DELAY));
-                false
+    /// The result of the pending step, once it is there.
+    fn event(&mut self, now: Moment) -> Option<CheckEvent> {
+        match &mut self.pending {
+            PendingCheck::Due(due) => due.try_recv().ok().map(CheckEvent::Due),
+            PendingCheck::Outcome(outcomes) => {
+                Some(try_outcome(outcomes)?.map_or_else(CheckEvent::Failed, |_| CheckEvent::Ready))
             }
-        });
+            PendingCheck::Pause { until } => (*until <= now).then_some(CheckEvent::Ready),
+        }
     }
 }
 
 impl Broker {
     pub(super) fn check_half_messages(&mut self, context: &mut Context<'_>) {
-        if let Some(due) = self.checks.due.as_mut().and_then(|due| due.try_recv().ok()) {
-            self.checks.due = None;
-            self.ask_producers(due, context);
-        }
-        self.checks.remove_recorded(context.now);
-        if self.checks.next().is_none_or(|at| at > context.now) {
-            return;
-        }
-        self.checks.next_check = Some(context.now.plus(TRANSACTION_CHECK_INTERVAL));
-        let view = self.reader.view.borrow().clone();
-        if view.is_leader() && view.serving {
-            let (reply, due) = oneshot::channel();
-            self.checks.due = Some(due);
-            self.send(ReplicaInput::Query(Box::new(move |state, now| {
-                let _ = reply.send(state.due_checks(now, MAX_TRANSACTION_CHECKS));
-            })));
-        }
+        let Some(mut event) = self.checks.event(context.now) else { return };
+        self.checks.pending = loop {
+            event = match self.checks.checker.step(event, &self.reader.view.borrow()) {
+                CheckStep::FindDue { max } => {
+                    let (reply, due) = oneshot::channel();
+                    self.send(ReplicaInput::Query(Box::new(move |state, now| {
+                        let _ = reply.send(state.due_checks(now, max));
+                    })));
+                    break PendingCheck::Due(due);
+                }
+                CheckStep::Load(record) => CheckEvent::Loaded(self.message(record).ok().map(Box::new)),
+                CheckStep::Ask { questions, .. } => {
+                    CheckEvent::Asked(questions.into_iter().map(|question| ask(question, context)).collect())
+                }
+                CheckStep::Propose { note, timeout } => {
+                    break PendingCheck::Outcome(self.propose(Command::NoteChecks(note), timeout));
+                }
+                CheckStep::Pause(time) => break PendingCheck::Pause { until: context.now.plus(time) },
+            };
+        };
     }
+}
 
-    fn ask_producers(&mut self, due: Vec<HalfMessage>, context: &mut Context<'_>) {
-        let mut topics: Vec<(TopicName, Vec<Check>)> = Vec::new();
-        for half in due {
-            let message = self.message(half.record);
-            let check = Check { transaction: half.transaction, asked: message.is_some() };
-            if let Some(message) = message {
-                context.oracle.statistics.transaction_checks += 1;
-                let (send_id, transaction) = (crate::client::send_id(&message), half.transaction);
-                context.effects.push(Effect::Check { send_id, transaction });
-            }
-            match topics.iter_mut().find(|(topic, _)| *topic == half.topic) {
-                Some((_, checks)) => checks.push(check),
-                None => topics.push((half.topic, vec![check])),
-            }
-        }
-        for (topic, checks) in topics {
-            let note = self.propose(Command::NoteChecks(NoteChecks { topic, checks }), TIMEOUT);
-            self.checks.recording.push(note);
-        }
-    }
+fn ask(Question { transaction, half }: Question, context: &mut Context<'_>) -> Check {
+    context.oracle.statistics.transaction_checks += 1;
+    context.effects.push(Effect::Check { send_id: send_id(&half.publish), transaction });
+    Check { transaction, asked: true }
 }

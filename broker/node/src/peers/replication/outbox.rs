@@ -15,6 +15,7 @@ use mainstay_consensus::Message;
 use mainstay_record::LogIndex;
 use mainstay_record::NodeId;
 use mainstay_replica::PeerHealth;
+use mainstay_replica::stays_in_flight;
 use parking_lot::Mutex;
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
@@ -64,10 +65,7 @@ impl InFlight {
     }
 
     fn answered(&mut self, response: &AppendResponse) {
-        // A follower that refuses an append drops all batches after the index in its answer. It may still write earlier
-        // ones.
-        let is_kept = |last: LogIndex| (last > response.index) == response.accepted;
-        self.messages.retain(|(last, _)| is_kept(*last));
+        self.messages.retain(|(last, _)| stays_in_flight(*last, response));
         self.bytes = self.messages.iter().map(|(_, bytes)| bytes).sum();
     }
 }
