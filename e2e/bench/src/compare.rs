@@ -61,6 +61,6 @@ async fn send(servers: &[Server; 2], workload: &Workload) -> anyhow::Result<[Sam
 fn add(table: &mut Comparison, title: &str, both: [Sample; 2]) {
     let mut add = |what: &str, pair| table.add(&format!("{title}: {what}"), Goal::None, pair);
     add("messages a second", both.map(|sample| sample.stats.per_second));
-    add("processor seconds for a million", both.map(|sample| sample.processor));
+    add("CPU seconds for a million", both.map(|sample| sample.cpu));
     add("p99 in ms", both.map(|sample| sample.p99_ms()));
 }

@@ -42,7 +42,12 @@ impl Ports {
 }
 
 /// Writes the file of the broker with index `member` in `ports`. Several brokers form a Raft group.
-pub(crate) fn write(folder: &Path, flush: Flush, ports: &[Ports], member: usize) -> anyhow::Result<PathBuf> {
+pub(crate) fn write(
+    directory: &Path,
+    flush: Flush,
+    ports: &[Ports],
+    member: usize,
+) -> anyhow::Result<PathBuf> {
     let Ports { client, internal, http } = ports[member];
     let mode = if ports.len() > 1 { "raft" } else { "none" };
     let mut members = String::new();
@@ -76,10 +81,10 @@ address = "127.0.0.1:{client}"
 members = [
 {members}]
 "#,
-        data = folder.join("data").display(),
+        data = directory.join("data").display(),
         flush = flush.name(),
     );
-    let path = folder.join("broker.toml");
+    let path = directory.join("broker.toml");
     std::fs::write(&path, text)?;
     Ok(path)
 }

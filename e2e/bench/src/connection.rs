@@ -1,4 +1,4 @@
-//! A gRPC connection that costs little, so that the load leaves the processors to the broker. It sends the metadata of
+//! A gRPC connection that costs little, so that the load leaves the CPUs to the broker. It sends the metadata of
 //! the official clients.
 
 use std::cell::Cell;

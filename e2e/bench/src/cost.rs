@@ -9,7 +9,7 @@ use crate::load::{self, Operation, Workload};
 use crate::report::{median, range};
 use crate::stats::Stats;
 
-/// Linux counts processor time in hundredths of a second on all architectures.
+/// Linux counts CPU time in hundredths of a second on all architectures.
 const TICK: Duration = Duration::from_millis(10);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 /// A machine that is still busy after so many intervals has other work.
@@ -26,10 +26,10 @@ pub(crate) struct Server {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
     pub(crate) stats: Stats,
-    /// Processor time for each message in microseconds, which is also seconds for each million.
-    pub(crate) processor: f64,
+    /// CPU time for each message in microseconds, which is also seconds for each million.
+    pub(crate) cpu: f64,
     /// The same for the load generator.
-    pub(crate) load_processor: f64,
+    pub(crate) load_cpu: f64,
     /// Bytes that were read from files for each message, whether cached or not.
     pub(crate) read_bytes: f64,
     pub(crate) refusals: usize,
@@ -67,18 +67,18 @@ impl Server {
         );
         Ok(Sample {
             stats: outcome.stats,
-            processor: time.as_secs_f64() * 1e6 / messages,
-            load_processor: load_time.as_secs_f64() * 1e6 / messages,
+            cpu: time.as_secs_f64() * 1e6 / messages,
+            load_cpu: load_time.as_secs_f64() * 1e6 / messages,
             read_bytes: bytes as f64 / messages,
             refusals: outcome.refusals.len(),
         })
     }
 
-    /// Processor time of the server and of the load, and the bytes that the server has read so far.
+    /// CPU time of the server and of the load, and the bytes that the server has read so far.
     fn usage(&self) -> anyhow::Result<(Duration, Duration, u64)> {
         let (mut time, mut bytes) = (Duration::ZERO, 0);
         for process in &self.processes {
-            time += processor_time(*process)?;
+            time += cpu_time(*process)?;
             let io = std::fs::read_to_string(format!("/proc/{process}/io"))?;
             bytes += io
                 .lines()
@@ -86,11 +86,11 @@ impl Server {
                 .context("no rchar")?
                 .parse::<u64>()?;
         }
-        Ok((time, processor_time(std::process::id())?, bytes))
+        Ok((time, cpu_time(std::process::id())?, bytes))
     }
 }
 
-fn processor_time(process: u32) -> anyhow::Result<Duration> {
+fn cpu_time(process: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
     // The times in user and in kernel mode are the 12th and 13th field after the name.
     let ticks = stat.rsplit_once(')').context("no name")?.1.split_whitespace().skip(11).take(2);
@@ -101,7 +101,7 @@ fn parse_ticks(text: &str) -> anyhow::Result<Duration> {
     Ok(TICK.mul_f64(text.parse()?))
 }
 
-/// Waits until the disk and the processors have finished the work that the last measurement has left.
+/// Waits until the disk and the CPUs have finished the work that the last measurement has left.
 pub(crate) async fn settle() -> anyhow::Result<()> {
     tokio::task::spawn_blocking(rustix::fs::sync).await?;
     let busy = || -> anyhow::Result<Duration> {

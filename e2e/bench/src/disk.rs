@@ -20,9 +20,9 @@ const APPENDED_BYTES: usize = 512 * 1024 * 1024;
 /// Writes and syncs `size` bytes at a time, for `duration`, in a temporary file below `directory`. One operation is one
 /// write with its sync.
 pub(crate) fn probe(directory: &Path, size: usize, duration: Duration) -> anyhow::Result<Stats> {
-    let folder = tempfile::tempdir_in(directory).context("--directory cannot be written")?;
+    let scratch = tempfile::tempdir_in(directory).context("--directory cannot be written")?;
     let mut file =
-        OpenOptions::new().read(true).write(true).create_new(true).open(folder.path().join("probe"))?;
+        OpenOptions::new().read(true).write(true).create_new(true).open(scratch.path().join("probe"))?;
     let zeros = vec![0u8; 1024 * 1024];
     for _ in 0..FILE_BYTES / zeros.len() {
         file.write_all(&zeros)?;

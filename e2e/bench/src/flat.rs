@@ -53,7 +53,7 @@ pub(crate) async fn measure(
             let both = [with, empty.server().measure(workload, Sending::new(workload)).await?];
             anyhow::ensure!(both.iter().all(|sample| sample.refusals == 0), "sends were refused: {both:?}");
             let mut add = |what: &str, pair| table.add(&format!("{title}: {what}"), Goal::None, pair);
-            add("processor seconds for a million sends", both.map(|sample| sample.processor));
+            add("CPU seconds for a million sends", both.map(|sample| sample.cpu));
             add("p99 in ms", both.map(|sample| sample.p99_ms()));
             add(
                 "resident MiB",

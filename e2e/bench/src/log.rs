@@ -18,17 +18,17 @@ use crate::stats::{Latencies, Stats};
 const BATCHES_IN_FLIGHT: usize = 2;
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Appends records of `size` bytes for `duration`, in a temporary folder below `directory`.
+/// Appends records of `size` bytes for `duration`, in a temporary directory below `directory`.
 pub(crate) fn append(
     directory: &Path,
     in_flight: usize,
     size: usize,
     duration: Duration,
 ) -> anyhow::Result<Stats> {
-    let folder = tempfile::tempdir_in(directory).context("--directory cannot be written")?;
+    let scratch = tempfile::tempdir_in(directory).context("--directory cannot be written")?;
     let (sender, events) = mpsc::channel();
     let options = LogOptions {
-        directory: folder.path().to_owned(),
+        directory: scratch.path().to_owned(),
         group: GroupId(0),
         segment_bytes: SEGMENT_BYTES,
         flush: Flush::Sync,

@@ -48,10 +48,10 @@ use crate::stats::Stats;
     about = "Measures brokers, compared with the limits of the machine"
 )]
 struct Cli {
-    /// The broker program. By default, `mainstay-broker` in the folder of this program.
+    /// The broker program. By default, `mainstay-broker` in the directory of this program.
     #[arg(long, global = true)]
     broker: Option<PathBuf>,
-    /// Folder for the data of brokers and of the fdatasync measurement. Must be on a real disk.
+    /// Directory for the data of brokers and of the fdatasync measurement. Must be on a real disk.
     #[arg(long, global = true, default_value = ".")]
     directory: PathBuf,
     #[command(subcommand)]
@@ -196,7 +196,7 @@ fn broker_program(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     match given {
         Some(path) => Ok(path),
         None => Ok(std::env::current_exe()
-            .context("cannot find the folder of this program")?
+            .context("cannot find the directory of this program")?
             .with_file_name("mainstay-broker")),
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn start_ceiling(stack: Stack) -> anyhow::Result<CeilingProcess
     Ok(CeilingProcess { address, child })
 }
 
-/// A broker with a new data folder.
+/// A broker with a new data directory.
 #[derive(Debug)]
 pub(crate) struct BrokerProcess {
     program: PathBuf,
@@ -57,7 +57,7 @@ pub(crate) struct BrokerProcess {
     start_up: Duration,
     idle_kib: u64,
     child: Child,
-    folder: TempDir,
+    scratch: TempDir,
 }
 
 impl BrokerProcess {
@@ -76,10 +76,10 @@ impl BrokerProcess {
         ports: &[Ports],
         member: usize,
     ) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir_in(directory).context("--directory cannot be written")?;
-        let config = config::write(folder.path(), flush, ports, member)?;
+        let scratch = tempfile::tempdir_in(directory).context("--directory cannot be written")?;
+        let config = config::write(scratch.path(), flush, ports, member)?;
         let started = Instant::now();
-        let child = run(program, &config, folder.path())?;
+        let child = run(program, &config, scratch.path())?;
         Ok(Self {
             program: program.to_owned(),
             config,
@@ -89,7 +89,7 @@ impl BrokerProcess {
             start_up: Duration::ZERO,
             idle_kib: 0,
             child,
-            folder,
+            scratch,
         })
     }
 
@@ -97,7 +97,7 @@ impl BrokerProcess {
         while !is_ready(self.ports.http).await {
             let program = self.program.display();
             if let Some(status) = self.child.try_wait()? {
-                let log = self.folder.path().join("broker.log");
+                let log = self.scratch.path().join("broker.log");
                 let log = std::fs::read_to_string(log).unwrap_or_default();
                 bail!("{program} ended with {status}: {log}");
             }
@@ -115,13 +115,13 @@ impl BrokerProcess {
     pub(crate) async fn kill_and_restart(&mut self) -> anyhow::Result<()> {
         self.child.kill().await.context("cannot kill the broker")?;
         self.started = Instant::now();
-        self.child = run(&self.program, &self.config, self.folder.path())?;
+        self.child = run(&self.program, &self.config, self.scratch.path())?;
         Ok(())
     }
 
-    /// Total size of the files in the data folder, in bytes.
+    /// Total size of the files in the data directory, in bytes.
     pub(crate) fn stored_bytes(&self) -> anyhow::Result<u64> {
-        folder_size(&self.folder.path().join("data"))
+        directory_size(&self.scratch.path().join("data"))
     }
 
     pub(crate) const fn ports(&self) -> Ports {
@@ -160,24 +160,24 @@ impl BrokerProcess {
     }
 }
 
-fn run(program: &Path, config: &Path, folder: &Path) -> anyhow::Result<Child> {
+fn run(program: &Path, config: &Path, directory: &Path) -> anyhow::Result<Child> {
     Command::new(program)
         .arg("run")
         .arg("--config")
         .arg(config)
         .stdout(Stdio::null())
-        .stderr(std::fs::File::create(folder.join("broker.log"))?)
+        .stderr(std::fs::File::create(directory.join("broker.log"))?)
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start {}", program.display()))
 }
 
-fn folder_size(folder: &Path) -> anyhow::Result<u64> {
+fn directory_size(directory: &Path) -> anyhow::Result<u64> {
     let mut bytes = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let kind = entry.file_type()?;
-        bytes += if kind.is_dir() { folder_size(&entry.path())? } else { entry.metadata()?.len() };
+        bytes += if kind.is_dir() { directory_size(&entry.path())? } else { entry.metadata()?.len() };
     }
     Ok(bytes)
 }

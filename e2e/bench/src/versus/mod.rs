@@ -23,7 +23,7 @@ use crate::simple_consumer::Consumer;
 
 #[derive(Debug, Args)]
 pub(crate) struct Versus {
-    /// Folder with the jars of RocketMQ.
+    /// Directory with the jars of RocketMQ.
     #[arg(long)]
     jars: PathBuf,
     /// Seconds of load before RocketMQ is measured.
@@ -34,7 +34,7 @@ pub(crate) struct Versus {
     seconds: u64,
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// After the rounds, show where Mainstay spends its processor time. Needs `perf` and root.
+    /// After the rounds, show where Mainstay spends its CPU time. Needs `perf` and root.
     #[arg(long)]
     profile: bool,
 }
@@ -68,7 +68,7 @@ pub(crate) async fn measure(program: &Path, directory: &Path, options: &Versus) 
     run.with_flush(Flush::Async).await?;
     run.with_flush(Flush::Sync).await?;
     println!(
-        "Messages of 1 KiB over gRPC, 64 calls in flight on one connection, {} processors shared with the load, \
+        "Messages of 1 KiB over gRPC, 64 calls in flight on one connection, {} CPUs shared with the load, \
          {} of heap for RocketMQ; medians of {} rounds\n",
         std::thread::available_parallelism()?,
         rocketmq::HEAP,
@@ -168,7 +168,7 @@ impl Run<'_> {
         let mut add = |title: &str, goal, value: fn(&Sample) -> f64| {
             self.with_peer.add(&format!("{title}, flush {flush:?}"), goal, both.each_ref().map(value));
         };
-        add("processor seconds for a million sends", Goal::AtMost(0.2), |sample| sample.processor);
+        add("CPU seconds for a million sends", Goal::AtMost(0.2), |sample| sample.cpu);
         add("sends a second", Goal::AtLeast(2.5), |sample| sample.stats.per_second);
         let goal = if flush == Flush::Async { Goal::AtMost(0.35) } else { Goal::None };
         add("p99 of sends in ms", goal, Sample::p99_ms);
@@ -197,11 +197,11 @@ impl Run<'_> {
         let mut add = |title: &str, pair| {
             self.with_ceilings.add(&format!("{title} : bare HTTP/2 echo"), Goal::None, pair)
         };
-        add("processor seconds for a million sends", both.map(|sample| sample.processor));
+        add("CPU seconds for a million sends", both.map(|sample| sample.cpu));
         add("sends a second", both.map(|sample| sample.stats.per_second));
         add("p99 of sends in ms", both.map(|sample| sample.p99_ms()));
-        let title = "processor seconds for a million sends : the load generator";
-        self.with_ceilings.add(title, Goal::None, [ours.processor, ours.load_processor]);
+        let title = "CPU seconds for a million sends : the load generator";
+        self.with_ceilings.add(title, Goal::None, [ours.cpu, ours.load_cpu]);
         Ok(())
     }
 
@@ -213,11 +213,7 @@ impl Run<'_> {
         let rates = |both: [Sample; 2]| both.map(|sample| sample.stats.per_second);
         let both = self.send_to_both(servers, &Workload { connections: 8, ..self.usual.clone() }).await?;
         self.with_peer.add("sends a second on 8 connections", Goal::None, rates(both));
-        self.with_peer.add(
-            "processor seconds for a million of these",
-            Goal::None,
-            both.map(|one| one.processor),
-        );
+        self.with_peer.add("CPU seconds for a million of these", Goal::None, both.map(|one| one.cpu));
         let batches = Workload { batch: 16, ..self.usual.clone() };
         let both = self.send_to_both(servers, &batches).await?;
         self.with_peer.add("messages a second, 16 in each send", Goal::AtLeast(3.0), rates(both));
@@ -227,8 +223,8 @@ impl Run<'_> {
         let title = "messages a second, 16 in each send : bare HTTP/2 echo";
         self.with_ceilings.add(title, Goal::None, rates([both[0], echoed]));
         let writing = tokio::task::block_in_place(|| disk::append_cost(self.directory))?;
-        let title = "processor seconds for a million, sent 16 at a time : writing their bodies to a file";
-        self.with_ceilings.add(title, Goal::None, [both[0].processor, writing]);
+        let title = "CPU seconds for a million, sent 16 at a time : writing their bodies to a file";
+        self.with_ceilings.add(title, Goal::None, [both[0].cpu, writing]);
         let ours = servers[0].measure(&self.usual, consumers[0].operation()).await?;
         let both = self.counted([ours, servers[1].measure(&self.usual, consumers[1].operation()).await?]);
         self.with_peer.add(
@@ -242,11 +238,11 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The load generator shares the processors, so its cost limits every rate.
+    /// The load generator shares the CPUs, so its cost limits every rate.
     fn add_costs(&mut self, what: &str, both: [Sample; 2]) {
-        let title = format!("processor seconds for a million, {what}");
-        self.with_peer.add(&title, Goal::None, both.map(|sample| sample.processor));
-        let pair = [both[0].processor, both[0].load_processor];
+        let title = format!("CPU seconds for a million, {what}");
+        self.with_peer.add(&title, Goal::None, both.map(|sample| sample.cpu));
+        let pair = [both[0].cpu, both[0].load_cpu];
         self.with_ceilings.add(&format!("{title} : the load generator"), Goal::None, pair);
     }
 
@@ -256,7 +252,7 @@ impl Run<'_> {
         let mut add = |title: &str, goal, pair| {
             self.with_ceilings.add(&format!("three replicas, {title} : one, flush Sync"), goal, pair);
         };
-        add("processor of each", Goal::AtMost(1.5), [three.processor / REPLICAS as f64, single.processor]);
+        add("CPU of each", Goal::AtMost(1.5), [three.cpu / REPLICAS as f64, single.cpu]);
         add("sends a second", Goal::None, [three.stats.per_second, single.stats.per_second]);
         add("p99 in ms", Goal::None, [three.p99_ms(), single.p99_ms()]);
         Ok(())

@@ -1,4 +1,4 @@
-//! Where a broker spends its processor time under a load, sampled with `perf`.
+//! Where a broker spends its CPU time under a load, sampled with `perf`.
 //!
 //! Each sample counts for the function in which it was taken. Inlined code counts for its caller.
 
@@ -47,8 +47,8 @@ pub(super) async fn describe(
     operation: impl Operation,
     directory: &Path,
 ) -> anyhow::Result<String> {
-    let folder = tempfile::tempdir_in(directory)?;
-    let samples = folder.path().join("samples");
+    let scratch = tempfile::tempdir_in(directory)?;
+    let samples = scratch.path().join("samples");
     settle().await?;
     let record = async {
         tokio::time::sleep(workload.warm_up()).await;

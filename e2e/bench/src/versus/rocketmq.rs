@@ -33,19 +33,19 @@ pub(super) struct RocketMq {
     name_server: String,
     jars: PathBuf,
     processes: Vec<Child>,
-    folder: TempDir,
+    scratch: TempDir,
 }
 
 impl RocketMq {
     pub(super) async fn start(jars: &Path, directory: &Path, flush: Flush) -> anyhow::Result<Self> {
         let ports = Ports::free(2)?;
         let [grpc, name_server] = [ports[0].client, ports[1].client].map(|port| format!("127.0.0.1:{port}"));
-        let folder = tempfile::tempdir_in(directory)?;
-        configure(folder.path(), flush, &ports)?;
+        let scratch = tempfile::tempdir_in(directory)?;
+        configure(scratch.path(), flush, &ports)?;
         let mut rocketmq =
-            Self { address: grpc, name_server, jars: jars.to_owned(), processes: Vec::new(), folder };
+            Self { address: grpc, name_server, jars: jars.to_owned(), processes: Vec::new(), scratch };
         let started = rocketmq.start_processes().await;
-        let log = || fs::read_to_string(rocketmq.folder.path().join("output")).unwrap_or_default();
+        let log = || fs::read_to_string(rocketmq.scratch.path().join("output")).unwrap_or_default();
         started.with_context(|| format!("RocketMQ has not started: {}", log()))?;
         Ok(rocketmq)
     }
@@ -76,16 +76,16 @@ impl RocketMq {
 
     /// `line` has a class within RocketMQ's package, and its arguments.
     fn java(&self, heap: &str, line: &str) -> anyhow::Result<Child> {
-        let folder = self.folder.path().canonicalize()?;
-        let output = File::options().create(true).append(true).open(folder.join("output"))?;
+        let directory = self.scratch.path().canonicalize()?;
+        let output = File::options().create(true).append(true).open(directory.join("output"))?;
         Command::new("java")
             .args(["-Xms", "-Xmx"].map(|option| format!("{option}{heap}")))
             .args(JAVA_OPTIONS.split_whitespace())
-            .args(["user.home", "rocketmq.home.dir"].map(|name| format!("-D{name}={}", folder.display())))
+            .args(["user.home", "rocketmq.home.dir"].map(|name| format!("-D{name}={}", directory.display())))
             .arg("-cp")
             .arg(self.jars.canonicalize()?.join("*"))
             .args(format!("org.apache.rocketmq.{line}").split(' '))
-            .current_dir(&folder)
+            .current_dir(&directory)
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output)
@@ -106,18 +106,18 @@ async fn until<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
     Ok(())
 }
 
-/// All other settings have RocketMQ's defaults. Its files go to the home folder.
-fn configure(folder: &Path, flush: Flush, ports: &[Ports]) -> anyhow::Result<()> {
+/// All other settings have RocketMQ's defaults. Its files go to the home directory.
+fn configure(directory: &Path, flush: Flush, ports: &[Ports]) -> anyhow::Result<()> {
     let (proxy, name_server, broker, replication) =
         (ports[0], ports[1].client, ports[1].internal, ports[1].http);
     let flush = if flush == Flush::Sync { "SYNC_FLUSH" } else { "ASYNC_FLUSH" };
-    fs::write(folder.join("namesrv.conf"), format!("bindAddress=127.0.0.1\nlistenPort={name_server}\n"))?;
+    fs::write(directory.join("namesrv.conf"), format!("bindAddress=127.0.0.1\nlistenPort={name_server}\n"))?;
     let settings = format!(
         "brokerClusterName={CLUSTER}\nbrokerName=broker-a\nflushDiskType={flush}\nbindAddress=127.0.0.1\n\
          brokerIP1=127.0.0.1\nbrokerIP2=127.0.0.1\nlistenPort={broker}\nhaListenPort={replication}\n\
          namesrvAddr=127.0.0.1:{name_server}\ndiskMaxUsedSpaceRatio=95\n"
     );
-    fs::write(folder.join("broker.conf"), settings)?;
+    fs::write(directory.join("broker.conf"), settings)?;
     let settings = json!({
         "rocketMQClusterName": CLUSTER,
         "namesrvAddr": format!("127.0.0.1:{name_server}"),
@@ -126,5 +126,5 @@ fn configure(folder: &Path, flush: Flush, ports: &[Ports]) -> anyhow::Result<()>
         "localServeAddr": "127.0.0.1",
         "useEndpointPortFromRequest": true,
     });
-    Ok(fs::write(folder.join("proxy.json"), settings.to_string())?)
+    Ok(fs::write(directory.join("proxy.json"), settings.to_string())?)
 }
