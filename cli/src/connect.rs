@@ -8,13 +8,11 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use mainstay_client::{Client, Credentials};
 use mainstay_proto::control::admin_client::AdminClient;
 use mainstay_proto::dialer::{Dialer, Fallback};
-use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
-use mainstay_proto::signature;
 use mainstay_proto::tls::{CertificateFiles, CurrentCertificate, PeerCertificate};
-use prost_types::Timestamp;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -62,52 +60,20 @@ impl fmt::Debug for Discovered {
     }
 }
 
-/// The user whose key signs the calls on the client port.
+/// Adds the token of the internal port to every call, if there is a token.
 #[derive(Clone)]
-pub(crate) struct Credentials {
-    access_key: String,
-    secret_key: String,
-}
+pub(crate) struct Bearer(Option<AsciiMetadataValue>);
 
-impl Credentials {
-    pub(crate) fn new(access_key: &str, secret_key: &str) -> Self {
-        Self { access_key: access_key.trim().to_owned(), secret_key: secret_key.trim().to_owned() }
-    }
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("access_key", &self.access_key).finish_non_exhaustive()
-    }
-}
-
-/// Adds headers to every call: fixed ones, and a signature of the current time if there are credentials.
-#[derive(Debug, Clone)]
-pub(crate) struct Headers {
-    fixed: Vec<(&'static str, MetadataValue<tonic::metadata::Ascii>)>,
-    credentials: Option<Credentials>,
-}
-
-impl Interceptor for Headers {
+impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (key, value) in &self.fixed {
-            request.metadata_mut().insert(*key, value.clone());
-        }
-        if let Some(Credentials { access_key, secret_key }) = &self.credentials {
-            let date = Timestamp::from(SystemTime::now()).to_string();
-            let signature = signature::sign(access_key, secret_key, &date);
-            let text = |text: String| {
-                text.parse().map_err(|_| Status::invalid_argument("--access-key is not printable text"))
-            };
-            request.metadata_mut().insert(signature::AUTHORIZATION_HEADER, text(signature)?);
-            request.metadata_mut().insert(signature::DATE_HEADER, text(date)?);
+        if let Some(header) = &self.0 {
+            request.metadata_mut().insert("authorization", header.clone());
         }
         Ok(request)
     }
 }
 
-pub(crate) type Admin = AdminClient<InterceptedService<Channel, Headers>>;
-pub(crate) type Messaging = MessagingServiceClient<InterceptedService<Channel, Headers>>;
+pub(crate) type Admin = AdminClient<InterceptedService<Channel, Bearer>>;
 
 impl Target {
     /// Uses these addresses of the client port and of the internal port from now on.
@@ -116,24 +82,17 @@ impl Target {
     }
 
     pub(crate) async fn admin(&self) -> anyhow::Result<Admin> {
-        self.internal_port().await.map(AdminClient::new)
-    }
-
-    async fn internal_port(&self) -> anyhow::Result<InterceptedService<Channel, Headers>> {
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path)
                 .with_context(|| format!("cannot read --secret-file {}", path.display()))
         };
-        let mut headers = Vec::new();
-        if let Some(token) =
-            self.secret_file.as_ref().map(read).transpose()?.or_else(|| self.discovered.token.clone())
-        {
-            let value = format!("Bearer {}", token.trim());
-            headers.push(("authorization", value.parse().context("--secret-file is not printable text")?));
-        }
+        let token =
+            self.secret_file.as_ref().map(read).transpose()?.or_else(|| self.discovered.token.clone());
+        let header = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
+        let bearer = Bearer(header.context("--secret-file is not printable text")?);
         let (name, address) = self.admin_address()?;
         let channel = connect(name, &address, self.certificate()?).await?;
-        Ok(InterceptedService::new(channel, Headers { fixed: headers, credentials: None }))
+        Ok(AdminClient::with_interceptor(channel, bearer))
     }
 
     fn certificate(&self) -> anyhow::Result<CurrentCertificate> {
@@ -165,22 +124,14 @@ impl Target {
         };
         let secret = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read --secret-key-file {}", path.display()))?;
-        Ok(Some(Credentials::new(access_key, &secret)))
+        Ok(Some(Credentials::new(access_key.trim(), secret.trim())))
     }
 
-    pub(crate) async fn messaging(&self) -> anyhow::Result<Messaging> {
+    pub(crate) async fn messaging(&self) -> anyhow::Result<Client> {
         let client_id = format!("mainstay-cli@{}@{:08x}", std::process::id(), rand::random::<u32>());
-        let headers = vec![
-            ("x-mq-client-id", client_id.parse().context("client id")?),
-            ("x-mq-language", MetadataValue::from_static("RUST")),
-            ("x-mq-client-version", MetadataValue::from_static(env!("CARGO_PKG_VERSION"))),
-        ];
         let channel = connect("--endpoint", &self.endpoint, CurrentCertificate::default()).await?;
-        Ok(MessagingServiceClient::with_interceptor(
-            channel,
-            Headers { fixed: headers, credentials: self.credentials()? },
-        )
-        .max_decoding_message_size(160 * 1024 * 1024))
+        let client = Client::new(channel).with_id(client_id.parse()?).with_timeout(TIMEOUT);
+        Ok(client.with_credentials(self.credentials()?))
     }
 }
 

@@ -14,13 +14,14 @@ use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
+use mainstay_client::Credentials;
 use mainstay_proto::tls::{AUTHORITIES_FILE, CHAIN_FILE, CertificateFiles, KEY_FILE};
 use serde_json::Value;
 
 use self::actions::Switch;
 use self::kubectl::{Kubectl, PortForward};
 use self::wait::Wait;
-use crate::connect::{Credentials, Discovered, Target};
+use crate::connect::{Discovered, Target};
 use crate::output::Format;
 
 /// kubectl runs the program of this name for `kubectl mainstay`.
@@ -169,7 +170,7 @@ impl Cluster<'_> {
             _ => None,
         };
         let user = administrator.and_then(|secret| {
-            Some(Credentials::new(&entry(secret, "username")?, &entry(secret, "password")?))
+            Some(Credentials::new(entry(secret, "username")?.trim(), entry(secret, "password")?.trim()))
         });
         let forward = self.kubectl.forward(pod, PORTS)?;
         target.redirect(

@@ -5,17 +5,15 @@ mod send;
 mod trace;
 
 use std::collections::HashMap;
-use std::time::Duration;
 
-use anyhow::{Context, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Args, Subcommand};
+use mainstay_client::Error;
 use mainstay_proto::control::{PeekMessagesRequest, PeekedMessage};
-use mainstay_proto::rocketmq::{Code, Message, Resource, Status};
+use mainstay_proto::rocketmq::Message;
 use serde::Serialize;
-use tonic::Request;
 
-use crate::connect::{Target, rpc_error};
+use crate::connect::{Target, change_error, rpc_error};
 use crate::output::{Format, Row, print_rows};
 use receive::Receive;
 use send::Send;
@@ -147,20 +145,12 @@ pub(crate) async fn run(command: MessageCommand, target: &Target, format: Format
     }
 }
 
-fn ensure_ok(status: Option<&Status>) -> anyhow::Result<()> {
-    let status = status.context("the broker answered without a status")?;
-    if status.code() == Code::Ok {
-        return Ok(());
-    }
-    bail!("{} ({} {})", status.message, status.code().as_str_name(), status.code)
+/// Explains why a route or a receive failed.
+fn read_error(error: Error) -> anyhow::Error {
+    if let Error::Grpc(status) = error { rpc_error(&status) } else { error.into() }
 }
 
-fn with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(timeout);
-    request
-}
-
-fn resource(name: &str) -> Resource {
-    Resource { resource_namespace: String::new(), name: name.to_owned() }
+/// Explains why a send or an acknowledgement failed. The text says if the outcome is unknown.
+fn write_error(error: Error) -> anyhow::Error {
+    if let Error::Grpc(status) = error { change_error(status) } else { error.into() }
 }

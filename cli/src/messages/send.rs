@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
-use mainstay_proto::rocketmq::{Encoding, Message, MessageType, SendMessageRequest, SystemProperties};
+use mainstay_client::{Client, request};
+use mainstay_proto::rocketmq::{Message, SystemProperties};
 use mainstay_record::parse_duration;
 use serde::Serialize;
 
-use super::{ensure_ok, resource, with_timeout};
-use crate::connect::{Messaging, TIMEOUT, Target, change_error};
+use super::write_error;
+use crate::connect::Target;
 use crate::output::{Format, Row, Rows};
 use crate::times;
 
@@ -59,32 +60,19 @@ impl Send {
     }
 
     fn message(&self, body: Bytes) -> Message {
-        let now = SystemTime::now();
-        let deliver_at = self.at.or_else(|| self.delay.and_then(|delay| now.checked_add(delay)));
-        let kind = match (deliver_at, &self.message_group, self.priority) {
-            (Some(_), _, _) => MessageType::Delay,
-            (None, Some(_), _) => MessageType::Fifo,
-            (None, None, Some(_)) => MessageType::Priority,
-            (None, None, None) => MessageType::Normal,
+        let deliver_at =
+            self.at.or_else(|| self.delay.and_then(|delay| SystemTime::now().checked_add(delay)));
+        let system = SystemProperties {
+            tag: self.tag.clone(),
+            keys: self.keys.clone(),
+            born_host: "mainstay-cli".into(),
+            delivery_timestamp: deliver_at.map(Into::into),
+            message_group: self.message_group.clone(),
+            priority: self.priority.map(i32::from),
+            ..SystemProperties::default()
         };
-        Message {
-            topic: Some(resource(&self.topic)),
-            user_properties: self.properties.iter().cloned().collect(),
-            system_properties: Some(SystemProperties {
-                tag: self.tag.clone(),
-                keys: self.keys.clone(),
-                message_id: new_message_id(),
-                body_encoding: Encoding::Identity.into(),
-                message_type: kind.into(),
-                born_timestamp: Some(now.into()),
-                born_host: "mainstay-cli".into(),
-                delivery_timestamp: deliver_at.map(Into::into),
-                message_group: self.message_group.clone(),
-                priority: self.priority.map(i32::from),
-                ..SystemProperties::default()
-            }),
-            body,
-        }
+        let message = request::message(&self.topic, request::random_message_id(), body, system);
+        Message { user_properties: self.properties.iter().cloned().collect(), ..message }
     }
 }
 
@@ -115,21 +103,16 @@ impl Row for SentRow {
 
 pub(super) async fn run(send: &Send, target: &Target, format: Format) -> anyhow::Result<()> {
     let body = send.body()?;
-    let mut client = target.messaging().await?;
+    let client = target.messaging().await?;
     let mut sent = Rows::new(format);
-    let result = send_all(&mut client, send, &body, &mut sent).await;
+    let result = send_all(&client, send, &body, &mut sent).await;
     sent.finish::<SentRow, _>(result)
 }
 
 /// Prints the id of each message as soon as it is acknowledged.
-async fn send_all(client: &mut Messaging, send: &Send, body: &Bytes, sent: &mut Rows) -> anyhow::Result<()> {
+async fn send_all(client: &Client, send: &Send, body: &Bytes, sent: &mut Rows) -> anyhow::Result<()> {
     for _ in 0..send.count {
-        let message = send.message(body.clone());
-        let request = with_timeout(SendMessageRequest { messages: vec![message] }, TIMEOUT);
-        let response = client.send_message(request).await.map_err(change_error)?.into_inner();
-        let entry = response.entries.into_iter().next();
-        ensure_ok(entry.as_ref().and_then(|entry| entry.status.as_ref()).or(response.status.as_ref()))?;
-        let entry = entry.context("the broker answered without a result")?;
+        let entry = client.send(send.message(body.clone())).await.map_err(write_error)?;
         sent.add(&[SentRow {
             message_id: entry.message_id,
             offset: entry.offset,
@@ -137,9 +120,4 @@ async fn send_all(client: &mut Messaging, send: &Send, body: &Bytes, sent: &mut 
         }])?;
     }
     Ok(())
-}
-
-/// 34 hexadecimal digits that begin with the format's version, like the ids of the official clients.
-fn new_message_id() -> String {
-    format!("01{:032X}", rand::random::<u128>())
 }

@@ -1,16 +1,16 @@
 //! Measures consumers, which receive and acknowledge stored messages, with and without a filter.
 
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::Duration;
 
+use mainstay_client::{Client, request};
 use mainstay_proto::control::TopicType;
-use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
-use mainstay_proto::rocketmq::{FilterExpression, FilterType, Message};
-use tonic::transport::Endpoint;
+use mainstay_proto::rocketmq::{FilterExpression, FilterType, Message, ReceiveMessageRequest};
 
-use crate::client::{BrokerClient, RECEIVE_BATCH, SMALL_BODY, acknowledge, receive};
+use crate::client::{BrokerClient, SMALL_BODY, connect};
 use crate::kinds::Kind;
-use crate::load::Workload;
-use crate::stats::{Latencies, Stats};
+use crate::load::{Workload, repeat_in_tasks};
+use crate::stats::Stats;
 
 /// The topic for [`Filter::Tag`] and [`Filter::Sql`]. Half of its messages match.
 pub(crate) const FILTER_TOPIC: (&str, TopicType) = ("bench-choice", TopicType::Normal);
@@ -47,7 +47,7 @@ impl Filter {
             Self::Tag => (FilterType::Tag, "even"),
             Self::Sql => (FilterType::Sql, "number BETWEEN 0 AND 49 AND region IN ('north', 'south')"),
         };
-        FilterExpression { r#type: kind.into(), expression: text.to_owned() }
+        request::filter(kind, text)
     }
 }
 
@@ -64,79 +64,38 @@ pub(crate) fn make_filterable(mut message: Message) -> Message {
 /// Measures consumers that receive and acknowledge the messages of [`crate::load::send`] one at a time. Each latency
 /// covers both calls.
 pub(crate) async fn one_by_one(address: &str, workload: &Workload) -> anyhow::Result<Stats> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
-    let client = MessagingServiceClient::new(endpoint.connect().await?);
-    let measured_from = Instant::now() + workload.duration / 4;
-    let until = measured_from + workload.duration;
-    let consumers = (0..workload.in_flight).map(|_| {
-        let mut client = client.clone();
-        tokio::spawn(async move {
-            let (topic, mut latencies) = (Kind::Normal.topic().0, Latencies::new()?);
-            loop {
-                let before = Instant::now();
-                if before >= until {
-                    return anyhow::Ok(latencies);
-                }
-                let got = receive(&mut client, topic, "one-by-one", (1, Filter::All.expression())).await?;
-                let handles: Vec<String> =
-                    got.into_iter().filter_map(|system| system.receipt_handle).collect();
-                anyhow::ensure!(!handles.is_empty(), "no messages left: too few were sent before");
-                acknowledge(&mut client, topic, "one-by-one", handles).await?;
-                let answered = Instant::now();
-                if before >= measured_from && answered <= until {
-                    latencies.record(answered - before)?;
-                }
-            }
-        })
-    });
-    let mut latencies = Latencies::new()?;
-    for consumer in consumers.collect::<Vec<_>>() {
-        latencies.add(&consumer.await??)?;
-    }
-    Ok(latencies.stats(1, workload.duration))
+    let client = connect(address).await?;
+    let request = ReceiveMessageRequest { batch_size: 1, ..poll("one-by-one", Kind::Normal) };
+    let consume = move || consume(client.clone(), Kind::Normal, request.clone());
+    repeat_in_tasks(workload.in_flight, workload.warm_up(), workload.duration, consume).await
 }
 
-impl BrokerClient {
-    /// Stores messages, then measures how fast `group` receives and acknowledges them.
-    pub(crate) async fn measure_consume(
-        &self,
-        filter: Filter,
-        workload: &Workload,
-        group: &str,
-    ) -> anyhow::Result<Stats> {
-        let kind = filter.kind();
-        self.store(kind, (workload.duration.as_secs() as usize + 1) * 400_000, SMALL_BODY).await?;
-        let until = Instant::now() + workload.duration;
-        let workers = (0..workload.in_flight / 8).map(|_| {
-            let (mut client, group) = (self.messaging(), group.to_owned());
-            tokio::spawn(async move {
-                let (mut latencies, mut messages) = (Latencies::new()?, 0);
-                while Instant::now() < until {
-                    let before = Instant::now();
-                    let got =
-                        receive(&mut client, kind.topic().0, &group, (RECEIVE_BATCH, filter.expression()))
-                            .await?;
-                    let handles: Vec<String> =
-                        got.into_iter().filter_map(|system| system.receipt_handle).collect();
-                    anyhow::ensure!(
-                        !handles.is_empty(),
-                        "no messages left for {group}: too few were stored before"
-                    );
-                    let received = handles.len();
-                    acknowledge(&mut client, kind.topic().0, &group, handles).await?;
-                    messages += received;
-                    latencies.record(before.elapsed())?;
-                }
-                anyhow::Ok((latencies, messages))
-            })
-        });
-        let (mut latencies, mut messages) = (Latencies::new()?, 0);
-        for worker in workers.collect::<Vec<_>>() {
-            let (of_worker, received) = worker.await??;
-            latencies.add(&of_worker)?;
-            messages += received;
-        }
-        let per_second = messages as f64 / workload.duration.as_secs_f64();
-        Ok(Stats { per_second, ..latencies.stats(RECEIVE_BATCH as usize, workload.duration) })
-    }
+/// Stores messages, then measures how fast `group` receives and acknowledges them.
+pub(crate) async fn in_batches(
+    broker: &BrokerClient,
+    filter: Filter,
+    workload: &Workload,
+    group: &str,
+) -> anyhow::Result<Stats> {
+    let (client, kind) = (broker.messaging.clone(), filter.kind());
+    broker.store(kind, (workload.duration.as_secs() as usize + 1) * 400_000, SMALL_BODY).await?;
+    let request = ReceiveMessageRequest { filter_expression: Some(filter.expression()), ..poll(group, kind) };
+    let consume = move || consume(client.clone(), kind, request.clone());
+    repeat_in_tasks((workload.in_flight / 8).max(1), Duration::ZERO, workload.duration, consume).await
+}
+
+/// Asks for messages of `kind`, which then stay invisible for longer than any measurement.
+pub(crate) fn poll(group: &str, kind: Kind) -> ReceiveMessageRequest {
+    let queue = request::any_queue(kind.topic().0);
+    request::receive(group, queue, Duration::from_secs(3600), Duration::from_secs(2))
+}
+
+/// Receives once and acknowledges. Returns the number of messages.
+async fn consume(client: Arc<Client>, kind: Kind, request: ReceiveMessageRequest) -> anyhow::Result<usize> {
+    let group = request.group.clone().unwrap_or_default().name;
+    let messages = client.receive(request).await?;
+    let count = messages.len();
+    anyhow::ensure!(count > 0, "no messages left for {group}: too few were stored before");
+    client.acknowledge(request::acknowledge(&group, kind.topic().0, messages)).await?;
+    Ok(count)
 }

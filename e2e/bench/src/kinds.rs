@@ -11,7 +11,7 @@ use mainstay_proto::control::TopicType;
 use mainstay_proto::rocketmq::{Message, MessageType};
 
 use crate::ceiling::Stack;
-use crate::client::{BrokerClient, resource};
+use crate::client::BrokerClient;
 use crate::config::Flush;
 use crate::consume::{self, Filter};
 use crate::load::{self, QUEUES, Workload};
@@ -60,8 +60,7 @@ impl Kind {
     }
 
     pub(crate) fn message(self, body: &Bytes) -> Message {
-        let mut message = load::message(body);
-        message.topic = Some(resource(self.topic().0));
+        let mut message = load::message(self.topic().0, body);
         let system = message.system_properties.get_or_insert_default();
         match self {
             Self::Normal => {}
@@ -108,7 +107,7 @@ pub(crate) async fn measure(
         }
         for filter in Filter::EACH {
             let group = format!("{filter:?}-{round}");
-            let stats = client.measure_consume(filter, workload, &group).await?;
+            let stats = consume::in_batches(&client, filter, workload, &group).await?;
             add(&mut rows, filter.title().into(), stats);
         }
     }

@@ -1,17 +1,18 @@
-//! Closed-loop load: a fixed number of calls is in flight, and each answer is followed by the next call. Each connection
-//! has a thread of its own.
+//! Closed-loop load: a fixed number of calls is in flight, and each response is followed by the next call.
 
 use std::cell::RefCell;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, TryStreamExt};
+use mainstay_client::request;
 use mainstay_proto::rocketmq::{
-    Code, Encoding, Message, MessageType, Resource, SendMessageRequest, SendMessageResponse, Status,
-    SystemProperties,
+    Code, Message, SendMessageRequest, SendMessageResponse, Status, SystemProperties,
 };
+use tokio::task::JoinHandle;
 
 use crate::connection::Connection;
 use crate::stats::{Latencies, Stats};
@@ -65,6 +66,7 @@ pub(crate) async fn send(address: &str, workload: &Workload) -> anyhow::Result<S
     }
 }
 
+/// Each connection has a thread of its own.
 pub(crate) async fn repeat(
     address: &str,
     workload: &Workload,
@@ -82,18 +84,52 @@ pub(crate) async fn repeat(
             )))
         })
     });
+    sum(threads, workload.duration).await
+}
+
+/// Repeats `operation` in `tasks` tasks of this runtime, for loads that use [`mainstay_client::Client`]. The operation
+/// returns how many messages it has moved.
+pub(crate) async fn repeat_in_tasks<F: Future<Output = anyhow::Result<usize>> + Send>(
+    tasks: usize,
+    warm_up: Duration,
+    duration: Duration,
+    operation: impl Fn() -> F + Send + Sync + 'static,
+) -> anyhow::Result<Stats> {
+    let (from, operation) = (Instant::now() + warm_up, Arc::new(operation));
+    let until = from + duration;
+    let tasks = std::iter::repeat_n(operation, tasks).map(|operation| {
+        tokio::spawn(async move {
+            let (mut tally, mut before) = (Tally::new()?, Instant::now());
+            while before < until {
+                let messages = operation().await?;
+                let now = Instant::now();
+                if before >= from && now <= until {
+                    tally.latencies.record(now - before)?;
+                    tally.messages += messages;
+                }
+                before = now;
+            }
+            Ok(tally)
+        })
+    });
+    let stats = sum(tasks, duration).await?.stats;
+    ensure!(stats.per_second > 0.0, "the broker responded to no call in time");
+    Ok(stats)
+}
+
+async fn sum(
+    tasks: impl Iterator<Item = JoinHandle<anyhow::Result<Tally>>>,
+    duration: Duration,
+) -> anyhow::Result<Outcome> {
     let mut all = Tally::new()?;
-    for tally in try_join_all(threads).await? {
+    for tally in try_join_all(tasks).await? {
         let Tally { latencies, messages, refusals } = tally?;
         all.latencies.add(&latencies)?;
         all.messages += messages;
         all.refusals.extend(refusals);
     }
-    let per_second = all.messages as f64 / workload.duration.as_secs_f64();
-    Ok(Outcome {
-        stats: Stats { per_second, ..all.latencies.stats(1, workload.duration) },
-        refusals: all.refusals,
-    })
+    let per_second = all.messages as f64 / duration.as_secs_f64();
+    Ok(Outcome { stats: Stats { per_second, ..all.latencies.stats(1, duration) }, refusals: all.refusals })
 }
 
 struct Tally {
@@ -158,7 +194,7 @@ impl Operation for Sending {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Result<usize, Status>> {
         let random = rand::random::<u32>();
         let next = |_| {
-            let mut message = message(&self.body);
+            let mut message = message(TOPIC, &self.body);
             message.system_properties.get_or_insert_default().queue_id = (random % QUEUES) as i32;
             if let Some(topics) = self.topics {
                 message.topic.get_or_insert_default().name = numbered_topic(random % topics);
@@ -176,18 +212,7 @@ pub(crate) fn numbered_topic(number: u32) -> String {
     format!("topic-{number}")
 }
 
-pub(crate) fn message(body: &Bytes) -> Message {
-    Message {
-        topic: Some(Resource { resource_namespace: String::new(), name: TOPIC.into() }),
-        user_properties: std::collections::HashMap::new(),
-        system_properties: Some(SystemProperties {
-            message_id: format!("01{:032X}", rand::random::<u128>()),
-            body_encoding: Encoding::Identity.into(),
-            message_type: MessageType::Normal.into(),
-            born_timestamp: Some(SystemTime::now().into()),
-            born_host: "bench".into(),
-            ..SystemProperties::default()
-        }),
-        body: body.clone(),
-    }
+pub(crate) fn message(topic: &str, body: &Bytes) -> Message {
+    let system = SystemProperties { born_host: "bench".into(), ..SystemProperties::default() };
+    request::message(topic, request::random_message_id(), body.clone(), system)
 }

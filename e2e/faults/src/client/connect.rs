@@ -2,23 +2,18 @@
 //!
 //! Every broker accepts every call. A client uses one broker until a call fails, then the next one.
 
-use std::error::Error;
 use std::time::Duration;
 
-use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
-use mainstay_proto::rocketmq::{Code, Resource, Status as WireStatus};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{ConnectError, Request, Status};
+use mainstay_checker::Outcome;
+use mainstay_client::{Client, Error};
+use tonic::transport::Endpoint;
 
-use super::history::CallOutcome;
-use crate::broker::{CLIENT_PORT, ROUTE_HOST};
+use crate::broker::CLIENT_PORT;
 use crate::network::{Host, address};
 use crate::wait::HANG_LIMIT;
 
-pub(crate) type Client = MessagingServiceClient<Channel>;
-
-/// Room for a message with a body of 4 MiB and its properties.
-const MAX_ANSWER_BYTES: usize = 8 << 20;
+/// How long a client still waits after the timeout that it has told the broker.
+const GRACE: Duration = Duration::from_millis(200);
 
 /// How long a client waits for a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,78 +42,48 @@ impl Patience {
     }
 }
 
-/// One connection to each broker.
-#[derive(Debug, Clone)]
-pub(crate) struct Brokers {
-    clients: Vec<Client>,
-    id: String,
+/// A client that connects to this broker with its first call.
+pub(crate) fn connect(broker: usize, id: &str, patience: Patience) -> anyhow::Result<Client> {
+    let uri = format!("http://{}:{CLIENT_PORT}", address(Host::Broker(broker)));
+    let mut endpoint = Endpoint::from_shared(uri)?;
+    if patience == Patience::Short {
+        endpoint = endpoint
+            .connect_timeout(Duration::from_secs(1))
+            .http2_keep_alive_interval(Duration::from_secs(2))
+            .keep_alive_timeout(Duration::from_secs(2));
+    }
+    Ok(Client::new(endpoint.connect_lazy()).with_id(id.parse()?).with_timeout(patience.call_timeout()))
 }
+
+/// One connection to each broker.
+#[derive(Debug)]
+pub(crate) struct Brokers(Vec<Client>);
 
 impl Brokers {
     pub(crate) fn new(brokers: &[usize], id: &str, patience: Patience) -> anyhow::Result<Self> {
-        let client = |broker: &usize| {
-            let uri = format!("http://{}:{CLIENT_PORT}", address(Host::Broker(*broker)));
-            let mut endpoint = Endpoint::from_shared(uri)?.tcp_nodelay(true);
-            if patience == Patience::Short {
-                endpoint = endpoint
-                    .connect_timeout(Duration::from_secs(1))
-                    .http2_keep_alive_interval(Duration::from_secs(2))
-                    .keep_alive_timeout(Duration::from_secs(2));
-            }
-            let client = MessagingServiceClient::new(endpoint.connect_lazy());
-            Ok::<_, anyhow::Error>(client.max_decoding_message_size(MAX_ANSWER_BYTES))
-        };
-        Ok(Self { clients: brokers.iter().map(client).collect::<Result<_, _>>()?, id: id.to_owned() })
+        brokers.iter().map(|broker| connect(*broker, id, patience)).collect::<Result<_, _>>().map(Self)
     }
 
-    pub(crate) fn client(&self, number: usize) -> Client {
-        self.clients[number % self.clients.len()].clone()
-    }
-
-    pub(crate) fn request<T>(&self, message: T, timeout: Duration) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Ok(id) = self.id.parse() {
-            request.metadata_mut().insert("x-mq-client-id", id);
-        }
-        request.set_timeout(timeout);
-        request
+    pub(crate) fn client(&self, number: usize) -> &Client {
+        &self.0[number % self.0.len()]
     }
 }
 
-pub(crate) fn resource(name: &str) -> Resource {
-    Resource { resource_namespace: String::new(), name: name.to_owned() }
+/// Limits the whole call. A client's own timeout covers neither connecting nor a response that has begun.
+pub(super) async fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let result = tokio::time::timeout(timeout + GRACE, call).await;
+    result.map_err(|_| tonic::Status::deadline_exceeded("no response in time"))?
 }
 
-/// Whether this is the host name for which this client knows the addresses.
-pub(crate) fn is_route_host(host: &str) -> bool {
-    host == ROUTE_HOST
-}
-
-/// The outcome that the status in an answer means. If the call may have had an effect, the status says so.
-pub(crate) fn outcome_of_status(status: &WireStatus) -> CallOutcome {
-    if status.code() == Code::Ok {
-        return CallOutcome::Ok;
-    }
-    let text = format!("{:?}: {}", status.code(), status.message);
-    if status.message.contains("outcome unknown") {
-        CallOutcome::Unknown(text)
-    } else {
-        CallOutcome::Failed(text)
-    }
-}
-
-/// The outcome of a call without an answer. It is unknown, unless there was no connection for the request.
-pub(crate) fn outcome_of_error(status: &Status) -> CallOutcome {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if error.is::<ConnectError>() {
-            return CallOutcome::Failed(format!("no connection: {error}"));
-        }
-        source = error.source();
-    }
-    CallOutcome::Unknown(status.to_string())
-}
-
-pub(crate) fn timed_out() -> CallOutcome {
-    CallOutcome::Unknown("no answer in time".to_owned())
+/// The result of a call, for the history. The text of a broker's status begins with its code.
+pub(super) fn outcome_of<T>(result: &Result<T, Error>) -> Outcome<()> {
+    let Err(error) = result else { return Outcome::Ok(()) };
+    let text = match error {
+        Error::Status(status) => format!("{:?}: {}", status.code(), status.message),
+        other => other.to_string(),
+    };
+    if error.is_outcome_unknown() { Outcome::Unknown(text) } else { Outcome::Failed(text) }
 }

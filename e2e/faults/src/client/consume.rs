@@ -5,28 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use mainstay_checker::Moment;
-use mainstay_proto::rocketmq::receive_message_response::Content;
-use mainstay_proto::rocketmq::{
-    AckMessageEntry, AckMessageRequest, Address, AddressScheme, Broker, Code, Endpoints, FilterExpression,
-    FilterType, ForwardMessageToDeadLetterQueueRequest, Message, MessageQueue, QueryRouteRequest,
-    ReceiveMessageRequest,
-};
+use mainstay_checker::{Moment, Outcome};
+use mainstay_client::{ensure_ok, request};
+use mainstay_proto::rocketmq::{Broker, Message, MessageQueue};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::connect::{
-    Brokers, Patience, is_route_host, outcome_of_error, outcome_of_status, resource, timed_out,
-};
-use super::history::{CallOutcome, Writer};
+use super::connect::{Brokers, Patience, outcome_of, within};
+use super::history::Writer;
 use super::produce::{Kind, Load, delivery_fields};
 use super::progress::Progress;
+use crate::broker::{CLIENT_PORT, ROUTE_HOST};
 
-/// The shortest allowed time, so that messages in a lost answer soon come again.
+/// The shortest allowed time, so that messages in a lost response soon come again.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 const ACK_TRIES: usize = 3;
-const BATCH: i32 = 32;
 
 /// One consumer, shared by its sessions.
 #[derive(Debug)]
@@ -89,7 +83,7 @@ impl Consumer {
                 received = self.receive(broker, at) => received?,
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             };
-            if outcome != CallOutcome::Ok {
+            if outcome != Outcome::Ok(()) {
                 at += 1;
                 tokio::time::sleep(PAUSE).await;
             }
@@ -101,53 +95,41 @@ impl Consumer {
 
     /// The broker group that has the topic's queues. Any broker knows it.
     async fn route(&self, at: usize) -> Option<Broker> {
-        let endpoints = Endpoints {
-            scheme: AddressScheme::DomainName.into(),
-            addresses: vec![Address { host: crate::broker::ROUTE_HOST.to_owned(), port: 8081 }],
-        };
-        let request = QueryRouteRequest { topic: Some(resource(&self.topic)), endpoints: Some(endpoints) };
-        let mut client = self.brokers.client(at);
-        let limit = self.patience.call_timeout();
-        let answer = tokio::time::timeout(limit, client.query_route(self.brokers.request(request, limit)));
-        let queues = answer.await.ok()?.ok()?.into_inner().message_queues;
+        let route = self.brokers.client(at).route(request::route(&self.topic, ROUTE_HOST, CLIENT_PORT));
+        let queues = within(self.patience.call_timeout(), route).await.ok()?;
         let broker = queues.into_iter().next()?.broker?;
         let host = &broker.endpoints.as_ref()?.addresses.first()?.host;
-        is_route_host(host).then_some(broker)
+        (host == ROUTE_HOST).then_some(broker)
     }
 
     /// Makes one call to receive messages.
     pub(crate) async fn receive_once(&self) -> Result<Vec<Message>> {
         let broker = self.route(0).await.context("the broker returns no route")?;
         let (outcome, messages) = self.receive(&broker, 0).await?;
-        ensure!(outcome == CallOutcome::Ok, "{} cannot receive: {outcome:?}", self.group);
+        ensure!(outcome == Outcome::Ok(()), "{} cannot receive: {outcome:?}", self.group);
         Ok(messages)
     }
 
     /// Gives up a received message, which moves it to the dead-letter queue.
     pub(crate) async fn give_up(&self, message: &Message) -> Result<()> {
         let system = message.system_properties.clone().unwrap_or_default();
-        let request = ForwardMessageToDeadLetterQueueRequest {
-            group: Some(resource(&self.group)),
-            topic: Some(resource(&self.topic)),
-            receipt_handle: system.receipt_handle.unwrap_or_default(),
-            message_id: system.message_id,
-            ..ForwardMessageToDeadLetterQueueRequest::default()
-        };
-        let request = self.brokers.request(request, self.patience.call_timeout());
-        let answer = self.brokers.client(0).forward_message_to_dead_letter_queue(request).await?;
-        let outcome = outcome_of_status(&answer.into_inner().status.unwrap_or_default());
-        ensure!(outcome == CallOutcome::Ok, "{} cannot give up a message: {outcome:?}", self.group);
-        Ok(())
+        let client = self.brokers.client(0);
+        let mut request = request::dead_letter(&self.group, &self.topic, system.receipt_handle());
+        request.message_id = system.message_id;
+        let response = client.grpc().forward_message_to_dead_letter_queue(client.request(request)?).await?;
+        ensure_ok(response.get_ref().status.as_ref())
+            .with_context(|| format!("{} cannot give up a message", self.group))
     }
 
-    async fn receive(&self, broker: &Broker, at: usize) -> Result<(CallOutcome, Vec<Message>)> {
+    async fn receive(&self, broker: &Broker, at: usize) -> Result<(Outcome<()>, Vec<Message>)> {
+        let queue = MessageQueue { broker: Some(broker.clone()), ..request::any_queue(&self.topic) };
+        let request =
+            request::receive(&self.group, queue, self.visibility_timeout, self.patience.long_poll());
+        let timeout = self.patience.long_poll() + self.patience.call_timeout();
+        let client = self.brokers.client(at).clone().with_timeout(timeout);
         let call = self.history.invoke("receive", json!({}))?;
-        let mut messages = Vec::new();
-        let (invoked, limit) = (Moment::now(), self.receive_timeout());
-        let outcome = match tokio::time::timeout(limit, self.poll(broker, at, &mut messages)).await {
-            Ok(outcome) => outcome,
-            Err(_) => timed_out(),
-        };
+        let (invoked, mut messages) = (Moment::now(), Vec::new());
+        let outcome = outcome_of(&within(timeout, client.receive_into(request, &mut messages)).await);
         for message in &messages {
             let (id, fields) = delivery_fields(message, self.visibility_timeout);
             self.history.message(call, fields)?;
@@ -158,53 +140,6 @@ impl Consumer {
         self.history.complete("receive", call, &outcome, json!({"count": messages.len()}))?;
         self.progress.receive_ended(&self.group, invoked, &outcome, messages.len());
         Ok((outcome, messages))
-    }
-
-    fn receive_timeout(&self) -> Duration {
-        self.patience.long_poll() + self.patience.call_timeout()
-    }
-
-    async fn poll(&self, broker: &Broker, at: usize, messages: &mut Vec<Message>) -> CallOutcome {
-        let request = ReceiveMessageRequest {
-            group: Some(resource(&self.group)),
-            message_queue: Some(MessageQueue {
-                topic: Some(resource(&self.topic)),
-                id: -1,
-                broker: Some(broker.clone()),
-                ..MessageQueue::default()
-            }),
-            filter_expression: Some(FilterExpression {
-                r#type: FilterType::Tag.into(),
-                expression: "*".to_owned(),
-            }),
-            batch_size: BATCH,
-            invisible_duration: self.visibility_timeout.try_into().ok(),
-            auto_renew: false,
-            long_polling_timeout: self.patience.long_poll().try_into().ok(),
-            attempt_id: None,
-        };
-        let mut client = self.brokers.client(at);
-        let mut stream =
-            match client.receive_message(self.brokers.request(request, self.receive_timeout())).await {
-                Ok(stream) => stream.into_inner(),
-                Err(status) => return outcome_of_error(&status),
-            };
-        let mut outcome = CallOutcome::Unknown("the stream ended without a status".to_owned());
-        loop {
-            match stream.message().await {
-                Ok(Some(part)) => match part.content {
-                    Some(Content::Status(status)) if status.code() == Code::MessageNotFound => {
-                        outcome = CallOutcome::Ok
-                    }
-                    Some(Content::Status(status)) => outcome = outcome_of_status(&status),
-                    Some(Content::Message(message)) => messages.push(message),
-                    Some(Content::DeliveryTimestamp(_)) => return outcome,
-                    None => {}
-                },
-                Ok(None) => return CallOutcome::Unknown("the stream broke off".to_owned()),
-                Err(status) => return CallOutcome::Unknown(status.to_string()),
-            }
-        }
     }
 
     /// Acknowledges the messages, and repeats that if the outcome is unknown. Returns the broker to use for the next
@@ -224,50 +159,25 @@ impl Consumer {
     /// Returns the messages that must be acknowledged again.
     pub(crate) async fn acknowledge(&self, messages: Vec<Message>, at: usize) -> Result<Vec<Message>> {
         let mut calls = Vec::with_capacity(messages.len());
-        let mut entries = Vec::with_capacity(messages.len());
         for message in &messages {
             let (_, fields) = delivery_fields(message, self.visibility_timeout);
             calls.push(self.history.invoke("ack", fields)?);
-            let system = message.system_properties.clone().unwrap_or_default();
-            entries.push(AckMessageEntry {
-                message_id: system.message_id,
-                receipt_handle: system.receipt_handle.unwrap_or_default(),
-                lite_topic: None,
-            });
         }
-        let request = AckMessageRequest {
-            group: Some(resource(&self.group)),
-            topic: Some(resource(&self.topic)),
-            entries,
-        };
-        let mut client = self.brokers.client(at);
-        let limit = self.patience.call_timeout() + Duration::from_millis(200);
-        let answer = tokio::time::timeout(
-            limit,
-            client.ack_message(self.brokers.request(request, self.patience.call_timeout())),
-        );
-        let outcomes: Vec<CallOutcome> = match answer.await {
-            Err(_) => vec![timed_out(); messages.len()],
-            Ok(Err(status)) => vec![outcome_of_error(&status); messages.len()],
-            Ok(Ok(response)) => {
-                let response = response.into_inner();
-                let top = response.status.unwrap_or_default();
-                let mut statuses = response.entries.into_iter().map(|entry| entry.status.unwrap_or_default());
-                messages
-                    .iter()
-                    .map(|_| outcome_of_status(&statuses.next().unwrap_or_else(|| top.clone())))
-                    .collect()
-            }
+        let request = request::acknowledge(&self.group, &self.topic, messages.clone());
+        let acknowledge = self.brokers.client(at).acknowledge_each(request);
+        let outcomes = match within(self.patience.call_timeout(), acknowledge).await {
+            Ok(results) => results.iter().map(outcome_of).collect(),
+            failed => vec![outcome_of(&failed); messages.len()],
         };
         let mut again = Vec::new();
         for ((message, call), outcome) in messages.into_iter().zip(calls).zip(outcomes) {
             self.history.complete("ack", call, &outcome, json!({}))?;
             match outcome {
-                CallOutcome::Ok => self.progress.confirmed(),
+                Outcome::Ok(()) => self.progress.confirmed(),
                 // An invalid receipt handle stays invalid. Other errors can be temporary.
-                CallOutcome::Failed(why) if why.starts_with("InvalidReceiptHandle") => {}
-                CallOutcome::Failed(_) => again.push(message),
-                CallOutcome::Unknown(_) => {
+                Outcome::Failed(why) if why.starts_with("InvalidReceiptHandle") => {}
+                Outcome::Failed(_) => again.push(message),
+                Outcome::Unknown(_) => {
                     self.progress.unconfirmed();
                     again.push(message);
                 }

@@ -8,36 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use mainstay_checker::Moment;
+use mainstay_checker::{Moment, Outcome};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-
-/// The outcome of a call, as far as the client knows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CallOutcome {
-    Ok,
-    /// The call certainly had no effect.
-    Failed(String),
-    Unknown(String),
-}
-
-impl CallOutcome {
-    const fn name(&self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Failed(_) => "fail",
-            Self::Unknown(_) => "unknown",
-        }
-    }
-
-    fn error(&self) -> Option<&str> {
-        match self {
-            Self::Ok => None,
-            Self::Failed(error) | Self::Unknown(error) => Some(error),
-        }
-    }
-}
 
 /// The history of one client.
 #[derive(Debug)]
@@ -80,8 +54,13 @@ impl Writer {
         self.write("message", merged(json!({"call": call}), fields))
     }
 
-    pub(crate) fn complete(&self, op: &str, call: u64, outcome: &CallOutcome, fields: Value) -> Result<()> {
-        let common = json!({"op": op, "call": call, "outcome": outcome.name(), "error": outcome.error()});
+    pub(crate) fn complete(&self, op: &str, call: u64, outcome: &Outcome<()>, fields: Value) -> Result<()> {
+        let (outcome, error) = match outcome {
+            Outcome::Ok(()) => ("ok", None),
+            Outcome::Failed(error) => ("fail", Some(error)),
+            Outcome::Unknown(error) => ("unknown", Some(error)),
+        };
+        let common = json!({"op": op, "call": call, "outcome": outcome, "error": error});
         self.write("complete", merged(common, fields))
     }
 
@@ -123,7 +102,7 @@ pub(crate) fn id_in(body: &[u8]) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use mainstay_checker::{History, Outcome};
+    use mainstay_checker::History;
 
     use super::*;
 
@@ -134,9 +113,9 @@ mod tests {
         let send = |id: &str| writer.invoke("send", json!({"id": id, "checksum": checksum(b"x")})).unwrap();
         let (one, two, _) = (send("1"), send("2"), send("3"));
         writer
-            .complete("send", one, &CallOutcome::Ok, json!({"message_id": "m", "offset": 7, "tries": 1}))
+            .complete("send", one, &Outcome::Ok(()), json!({"message_id": "m", "offset": 7, "tries": 1}))
             .unwrap();
-        writer.complete("send", two, &CallOutcome::Failed("no".into()), json!({"tries": 1})).unwrap();
+        writer.complete("send", two, &Outcome::Failed("no".into()), json!({"tries": 1})).unwrap();
         writer.end().unwrap();
         let history = History::read(writer.path()).unwrap();
         let outcomes: Vec<_> = history.sends.iter().map(|send| &send.outcome).collect();

@@ -7,13 +7,14 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use bytes::Bytes;
-use mainstay_checker::Moment;
-use mainstay_proto::rocketmq::{Encoding, Message, MessageType, SendMessageRequest, SystemProperties};
+use mainstay_checker::{Moment, Outcome};
+use mainstay_client::request;
+use mainstay_proto::rocketmq::{Message, SystemProperties};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::connect::{Brokers, Patience, outcome_of_error, outcome_of_status, resource, timed_out};
-use super::history::{CallOutcome, Writer, checksum};
+use super::connect::{Brokers, Patience, outcome_of, within};
+use super::history::{Writer, checksum};
 use super::progress::Progress;
 
 /// The pause after a failed send.
@@ -130,41 +131,33 @@ impl Producer {
         )?;
         let early = self.load.acknowledge_early;
         if early {
-            self.history.complete("send", call, &CallOutcome::Ok, json!({"message_id": id, "tries": 1}))?;
+            self.history.complete("send", call, &Outcome::Ok(()), json!({"message_id": id, "tries": 1}))?;
             self.progress.acknowledged(id, invoked);
         }
-        let message = message(&self.load.topic, id, body, deliver_at, message_group);
-        let timeout = self.load.patience.call_timeout();
-        let request = self.brokers.request(SendMessageRequest { messages: vec![message] }, timeout);
-        let mut client = self.brokers.client(broker);
-        let answer =
-            tokio::time::timeout(timeout + Duration::from_millis(200), client.send_message(request)).await;
-        let (outcome, offset) = match answer {
-            Err(_) => (timed_out(), None),
-            Ok(Err(status)) => (outcome_of_error(&status), None),
-            Ok(Ok(response)) => {
-                let response = response.into_inner();
-                let entry = response.entries.into_iter().next().unwrap_or_default();
-                (
-                    outcome_of_status(&entry.status.or(response.status).unwrap_or_default()),
-                    deliver_at.is_none().then_some(entry.offset),
-                )
-            }
+        let system = SystemProperties {
+            delivery_timestamp: deliver_at.map(Into::into),
+            message_group: message_group.map(str::to_owned),
+            born_host: "faults".to_owned(),
+            ..SystemProperties::default()
         };
+        let message = request::message(&self.load.topic, id.to_owned(), body, system);
+        let sent = within(self.load.patience.call_timeout(), self.brokers.client(broker).send(message)).await;
         if early {
-            return Ok(outcome == CallOutcome::Ok);
+            return Ok(sent.is_ok());
         }
-        let receipt = match outcome {
-            CallOutcome::Ok => json!({"message_id": id, "offset": offset, "tries": 1}),
-            _ => json!({"tries": 1, "broker": broker % 3}),
+        let receipt = match &sent {
+            Ok(_) if deliver_at.is_some() => json!({"message_id": id, "tries": 1}),
+            Ok(entry) => json!({"message_id": id, "offset": entry.offset, "tries": 1}),
+            Err(_) => json!({"tries": 1, "broker": broker % 3}),
         };
+        let outcome = outcome_of(&sent);
         self.history.complete("send", call, &outcome, receipt)?;
         match &outcome {
-            CallOutcome::Ok => self.progress.acknowledged(id, invoked),
-            CallOutcome::Failed(why) => self.progress.refused(why),
-            CallOutcome::Unknown(_) => self.progress.unknown(),
+            Outcome::Ok(()) => self.progress.acknowledged(id, invoked),
+            Outcome::Failed(why) => self.progress.refused(why),
+            Outcome::Unknown(_) => self.progress.unknown(),
         }
-        Ok(outcome == CallOutcome::Ok)
+        Ok(sent.is_ok())
     }
 }
 
@@ -179,35 +172,6 @@ fn body(id: &str, size: usize) -> Bytes {
 
 fn milliseconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
-
-fn message(
-    topic: &str,
-    id: &str,
-    body: Bytes,
-    deliver_at: Option<SystemTime>,
-    message_group: Option<&str>,
-) -> Message {
-    let kind = match (deliver_at, message_group) {
-        (Some(_), _) => MessageType::Delay,
-        (None, Some(_)) => MessageType::Fifo,
-        (None, None) => MessageType::Normal,
-    };
-    Message {
-        topic: Some(resource(topic)),
-        system_properties: Some(SystemProperties {
-            message_id: id.to_owned(),
-            body_encoding: Encoding::Identity.into(),
-            message_type: kind.into(),
-            delivery_timestamp: deliver_at.map(Into::into),
-            message_group: message_group.map(str::to_owned),
-            born_timestamp: Some(SystemTime::now().into()),
-            born_host: "faults".to_owned(),
-            ..SystemProperties::default()
-        }),
-        body,
-        ..Message::default()
-    }
 }
 
 /// The id of a received message, and its fields for the history.

@@ -2,10 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use mainstay_checker::Moment;
+use mainstay_checker::{Moment, Outcome};
 use parking_lot::Mutex;
-
-use super::history::CallOutcome;
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -85,12 +83,12 @@ impl Progress {
         self.0.lock().counts.unconfirmed += 1;
     }
 
-    pub(super) fn receive_ended(&self, group: &str, invoked: Moment, outcome: &CallOutcome, messages: usize) {
+    pub(super) fn receive_ended(&self, group: &str, invoked: Moment, outcome: &Outcome<()>, messages: usize) {
         let mut inner = self.0.lock();
         let receives = inner.receives.entry(group.to_owned()).or_default();
         match (outcome, messages) {
-            (CallOutcome::Ok, 0) => receives.last_empty = receives.last_empty.max(invoked),
-            (CallOutcome::Ok, _) => receives.last_message = Moment::now(),
+            (Outcome::Ok(()), 0) => receives.last_empty = receives.last_empty.max(invoked),
+            (Outcome::Ok(()), _) => receives.last_message = Moment::now(),
             _ => receives.last_failure = Moment::now(),
         }
     }

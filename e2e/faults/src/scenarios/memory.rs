@@ -1,5 +1,5 @@
 //! Brokers with little memory, and clients that ask for a lot. Some consumers request many large messages, and some of
-//! them never read the answers. Others only want a few small messages. Or a producer stores more messages than the
+//! them never read the responses. Others only want a few small messages. Or a producer stores more messages than the
 //! memory can index.
 
 use std::collections::HashSet;
@@ -9,15 +9,12 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use mainstay_checker::timing;
+use mainstay_client::{Client, Error, request};
 use mainstay_proto::control::TopicType;
-use mainstay_proto::rocketmq::receive_message_response::Content;
-use mainstay_proto::rocketmq::{
-    AckMessageEntry, AckMessageRequest, Code, Encoding, Message, MessageQueue, MessageType,
-    ReceiveMessageRequest, SendMessageRequest, SystemProperties,
-};
+use mainstay_proto::rocketmq::{Code, ReceiveMessageRequest, SystemProperties};
 
 use crate::broker::{Flush, Mode, Setup};
-use crate::client::connect::{Brokers, Patience, resource};
+use crate::client::connect::{Brokers, Patience, connect};
 use crate::group::{Disks, MEMBERS};
 use crate::log::seconds;
 use crate::wait::{HANG_LIMIT, eventually};
@@ -33,10 +30,10 @@ const LARGE_BYTES: usize = 4 << 20;
 const LARGE_MESSAGES: usize = 24;
 /// Consumer groups that read all large messages, 32 at a time.
 const GREEDY: usize = 20;
-/// Consumers that request large messages but never read the answer.
+/// Consumers that request large messages but never read the response.
 const STUCK: usize = 30;
 const SMALL_CONSUMERS: usize = 100;
-/// The messages of an answer that a freeze of the machine has lost come again after this time. On an undisturbed
+/// The messages of a response that a freeze of the machine has lost come again after this time. On an undisturbed
 /// machine, no consumer may have to wait for that.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -93,8 +90,8 @@ pub(super) async fn full_memory(world: &mut World<'_>) -> Result<()> {
     };
     let mut group = world.group(setup, Disks::Real).await?;
     group.control.create_topic(ORDERED, TopicType::Fifo).await?;
-    let brokers = Brokers::new(&[0], "filler", Patience::Long)?;
-    let sent = fill(&brokers).await.with_context(|| group.brokers[0].log_end(8))?;
+    let client = connect(0, "filler", Patience::Long)?;
+    let sent = fill(&client).await.with_context(|| group.brokers[0].log_end(8))?;
     let peak = group.brokers[0].peak_memory()? >> 20;
     world.log.print(format!("refused after {sent} messages, with a peak memory of {peak} MiB"));
     ensure!(sent >= 20 * MESSAGES_PER_SEND, "only {sent} messages fit");
@@ -103,149 +100,91 @@ pub(super) async fn full_memory(world: &mut World<'_>) -> Result<()> {
     group.kill(&[0]).await?;
     group.start_stopped()?;
     group.wait_leader().await?;
-    receive_all(&brokers, 0, &receive(ORDERED, "readers".to_owned(), 32), 500).await?;
+    receive_all(&client, ORDERED, "readers", 32, 500).await?;
     group.stop(world.network).await
 }
 
 /// Sends messages with a message group of their own until they are refused for lack of memory. Returns their number.
-async fn fill(brokers: &Brokers) -> Result<usize> {
+async fn fill(client: &Client) -> Result<usize> {
     let ordered = |number: usize| {
-        let mut ordered = message(ORDERED, number.to_string(), Bytes::from_static(b"x"));
-        if let Some(system) = &mut ordered.system_properties {
-            system.message_type = MessageType::Fifo.into();
-            system.message_group = Some(number.to_string());
-        }
-        ordered
+        let system = SystemProperties { message_group: Some(number.to_string()), ..Default::default() };
+        request::message(ORDERED, number.to_string(), Bytes::from_static(b"x"), system)
     };
     let mut sent = 0;
     loop {
-        let messages = (sent..sent + MESSAGES_PER_SEND).map(ordered).collect();
-        let request = brokers.request(SendMessageRequest { messages }, HANG_LIMIT);
-        let answer = brokers.client(0).send_message(request).await?.into_inner();
-        let status = answer.entries.into_iter().next().and_then(|entry| entry.status).unwrap_or_default();
-        if status.code() == Code::TooManyRequests && status.message.contains("fill the memory") {
+        let result = client.send_batch((sent..sent + MESSAGES_PER_SEND).map(ordered).collect()).await;
+        if let Err(Error::Status(status)) = &result
+            && status.code() == Code::TooManyRequests
+            && status.message.contains("fill the memory")
+        {
             return Ok(sent);
         }
-        ensure!(status.code() == Code::Ok, "after {sent} messages: {status:?}, {:?}", answer.status);
+        result.with_context(|| format!("after {sent} messages"))?;
         sent += MESSAGES_PER_SEND;
     }
 }
 
-fn brokers(id: &str) -> Result<Brokers> {
-    Brokers::new(&(0..MEMBERS).collect::<Vec<_>>(), id, Patience::Long)
-}
-
-fn message(topic: &str, id: String, body: Bytes) -> Message {
-    Message {
-        topic: Some(resource(topic)),
-        system_properties: Some(SystemProperties {
-            message_id: id,
-            body_encoding: Encoding::Identity.into(),
-            message_type: MessageType::Normal.into(),
-            ..SystemProperties::default()
-        }),
-        body,
-        ..Message::default()
-    }
+/// The clients of each role are spread over the brokers.
+fn client(role: &str, number: usize) -> Result<Client> {
+    connect(number % MEMBERS, &format!("{role}-{number}"), Patience::Long)
 }
 
 /// Sends a message until it is stored.
-async fn send(brokers: &Brokers, number: usize, message: Message) -> Result<()> {
-    eventually("a message to be stored", async || {
-        let request = brokers.request(SendMessageRequest { messages: vec![message.clone()] }, HANG_LIMIT);
-        let status = brokers.client(number).send_message(request).await?.into_inner().status;
-        ensure!(status.as_ref().is_some_and(|status| status.code() == Code::Ok), "{status:?}");
-        Ok(())
-    })
-    .await
+async fn send(client: &Client, topic: &str, id: String, body: Bytes) -> Result<()> {
+    let message = request::message(topic, id, body, SystemProperties::default());
+    eventually("a message to be stored", async || Ok(client.send(message.clone()).await?)).await.map(drop)
 }
 
 async fn send_large(round: u128) -> Result<()> {
-    let brokers = &brokers("large-producer")?;
+    let brokers = Brokers::new(&Vec::from_iter(0..MEMBERS), "large-producer", Patience::Long)?;
     let body = Bytes::from(vec![7; LARGE_BYTES]);
     let sends = (0..LARGE_MESSAGES)
-        .map(|number| send(brokers, number, message(LARGE, format!("large-{round}-{number}"), body.clone())));
+        .map(|number| send(brokers.client(number), LARGE, format!("large-{round}-{number}"), body.clone()));
     try_join_all(sends).await.map(drop)
 }
 
-fn receive(topic: &str, group: String, size: i32) -> ReceiveMessageRequest {
-    let queue = MessageQueue { topic: Some(resource(topic)), ..MessageQueue::default() };
-    ReceiveMessageRequest {
-        group: Some(resource(&group)),
-        message_queue: Some(queue),
-        batch_size: size,
-        invisible_duration: VISIBILITY_TIMEOUT.try_into().ok(),
-        long_polling_timeout: Some(prost_types::Duration { seconds: 5, nanos: 0 }),
-        ..ReceiveMessageRequest::default()
-    }
+fn poll(topic: &str, group: &str, batch_size: i32) -> ReceiveMessageRequest {
+    let poll = request::receive(group, request::any_queue(topic), VISIBILITY_TIMEOUT, Duration::from_secs(5));
+    ReceiveMessageRequest { batch_size, ..poll }
 }
 
 /// Receives until `wanted` different messages have arrived.
-async fn receive_all(
-    brokers: &Brokers,
-    number: usize,
-    ask: &ReceiveMessageRequest,
-    wanted: usize,
-) -> Result<()> {
+async fn receive_all(client: &Client, topic: &str, group: &str, batch: i32, wanted: usize) -> Result<()> {
     let (mut progressed, mut got, mut last) = (Instant::now(), HashSet::new(), Ok(()));
     while got.len() < wanted {
         let is_hanging = progressed.elapsed() > VISIBILITY_TIMEOUT + HANG_LIMIT;
-        ensure!(!is_hanging, "{:?} got {} of {wanted} messages, {last:?}", ask.group, got.len());
-        let mut entries = Vec::new();
-        last = receive_once(brokers, number, ask, &mut entries).await;
-        if entries.is_empty() {
+        ensure!(!is_hanging, "{group} got {} of {wanted} messages, {last:?}", got.len());
+        let mut messages = Vec::new();
+        last = client.receive_into(poll(topic, group, batch), &mut messages).await.map(drop);
+        if messages.is_empty() {
             continue;
         }
         progressed = Instant::now();
-        got.extend(entries.iter().map(|entry| entry.message_id.clone()));
+        let request = request::acknowledge(group, topic, messages);
+        got.extend(request.entries.iter().map(|entry| entry.message_id.clone()));
         // On a slow machine, redeliveries would otherwise crowd out the missing messages. A failure only costs time.
-        let topic = ask.message_queue.as_ref().and_then(|queue| queue.topic.clone());
-        let request = AckMessageRequest { group: ask.group.clone(), topic, entries };
-        let _ = brokers.client(number).ack_message(brokers.request(request, HANG_LIMIT)).await;
-    }
-    Ok(())
-}
-
-/// Adds an entry for each received message, even if the answer breaks off.
-async fn receive_once(
-    brokers: &Brokers,
-    number: usize,
-    ask: &ReceiveMessageRequest,
-    entries: &mut Vec<AckMessageEntry>,
-) -> Result<()> {
-    let request = brokers.request(ask.clone(), HANG_LIMIT);
-    let mut answer = brokers.client(number).receive_message(request).await?.into_inner();
-    while let Some(part) = answer.message().await? {
-        if let Some(Content::Message(Message { system_properties: Some(system), .. })) = part.content {
-            let receipt_handle = system.receipt_handle.unwrap_or_default();
-            entries.push(AckMessageEntry { message_id: system.message_id, receipt_handle, lite_topic: None });
-        }
+        let _ = client.acknowledge(request).await;
     }
     Ok(())
 }
 
 async fn read_large(round: u128, number: usize) -> Result<()> {
-    let brokers = brokers(&format!("greedy-{number}"))?;
-    let ask = receive(LARGE, format!("greedy-{round}-{number}"), 32);
-    receive_all(&brokers, number, &ask, LARGE_MESSAGES).await.context("consumer of large messages")
+    let (client, group) = (client("greedy", number)?, format!("greedy-{round}-{number}"));
+    receive_all(&client, LARGE, &group, 32, LARGE_MESSAGES).await.context("consumer of large messages")
 }
 
 async fn read_small(round: u128, number: usize) -> Result<()> {
-    let brokers = brokers(&format!("small-{number}"))?;
+    let client = client("small", number)?;
     for at in 0..5 {
-        let id = format!("small-{round}-{number}-{at}");
-        send(&brokers, number, message(SMALL, id, Bytes::from_static(b"little"))).await?;
+        send(&client, SMALL, format!("small-{round}-{number}-{at}"), Bytes::from_static(b"little")).await?;
     }
-    receive_all(&brokers, number, &receive(SMALL, format!("small-{round}"), 1), 5)
-        .await
-        .context("consumer of small messages")
+    receive_all(&client, SMALL, &format!("small-{round}"), 1, 5).await.context("consumer of small messages")
 }
 
 /// Requests large messages and never reads them.
 async fn never_read(round: u128, number: usize) -> Result<()> {
-    let brokers = brokers(&format!("stuck-{number}"))?;
-    let ask = receive(LARGE, format!("stuck-{round}-{number}"), 32);
-    let request = brokers.request(ask, 10 * HANG_LIMIT);
-    let _answer = brokers.client(number).receive_message(request).await?;
+    let client = client("stuck", number)?.with_timeout(10 * HANG_LIMIT);
+    let request = client.request(poll(LARGE, &format!("stuck-{round}-{number}"), 32))?;
+    let _response = client.grpc().receive_message(request).await?;
     std::future::pending().await
 }

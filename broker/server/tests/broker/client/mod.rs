@@ -1,4 +1,4 @@
-//! A client for tests of the client API, with minimal valid requests.
+//! [`mainstay_client`] for tests of the client API: calls return whole responses, and panic if there is none.
 
 mod repeat;
 
@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mainstay_checker::timing;
+use mainstay_client::{Credentials, Error, request};
 use mainstay_proto::rocketmq::messaging_service_client::MessagingServiceClient;
-use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::*;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::support::{TIMEOUT, soon};
 
+pub(crate) use mainstay_client::request::resource;
 pub(crate) use repeat::{final_code, is_transient, repeatable};
 
 pub(crate) const CLIENT_ID: &str = "test@1";
@@ -31,9 +32,7 @@ const SHORTEST_DEADLINE: Duration = Duration::from_millis(900);
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     pub(crate) grpc: MessagingServiceClient<Channel>,
-    pub(crate) id: String,
-    /// Access key and secret key that calls are signed with.
-    pub(crate) credentials: Option<(String, String)>,
+    inner: mainstay_client::Client,
 }
 
 /// The response of a receive call.
@@ -50,33 +49,23 @@ impl Client {
     }
 
     pub(crate) fn over(channel: Channel) -> Self {
-        let grpc = MessagingServiceClient::new(channel)
-            .max_decoding_message_size(16 << 20)
-            .max_encoding_message_size(256 << 20);
-        Self { grpc, id: CLIENT_ID.to_owned(), credentials: None }
+        let inner = mainstay_client::Client::new(channel).with_timeout(TIMEOUT);
+        Self { grpc: inner.grpc(), inner }.named(CLIENT_ID)
     }
 
     /// The same connection under another client id.
     pub(crate) fn named(&self, id: &str) -> Self {
-        Self { id: id.to_owned(), ..self.clone() }
+        Self { inner: self.inner.clone().with_id(id.parse().unwrap()), ..self.clone() }
     }
 
     /// The same connection with signed calls.
     pub(crate) fn signed(&self, access_key: &str, secret_key: &str) -> Self {
-        Self { credentials: Some((access_key.to_owned(), secret_key.to_owned())), ..self.clone() }
+        let credentials = Credentials::new(access_key, secret_key);
+        Self { inner: self.inner.clone().with_credentials(Some(credentials)), ..self.clone() }
     }
 
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        request.metadata_mut().insert("x-mq-client-id", self.id.parse().unwrap());
-        request.metadata_mut().insert("x-mq-language", "RUST".parse().unwrap());
-        request.metadata_mut().insert("x-mq-client-version", "6.0.0".parse().unwrap());
-        if let Some((access_key, secret_key)) = &self.credentials {
-            let date = prost_types::Timestamp::from(std::time::SystemTime::now()).to_string();
-            sign(&mut request, access_key, secret_key, &date);
-        }
-        request.set_timeout(TIMEOUT);
-        request
+        self.inner.request(message).unwrap()
     }
 
     pub(crate) async fn send(&self, messages: Vec<Message>) -> SendMessageResponse {
@@ -115,20 +104,11 @@ impl Client {
     }
 
     async fn receive_once(&self, request: ReceiveMessageRequest) -> Received {
-        let request = self.request(request);
-        let mut stream = self.grpc.clone().receive_message(request).await.unwrap().into_inner();
-        let first = stream.message().await.unwrap().unwrap().content.unwrap();
-        let Content::Status(status) = first else { panic!("the stream begins with {first:?}") };
         let mut messages = Vec::new();
-        loop {
-            match stream.message().await.unwrap().unwrap().content.unwrap() {
-                Content::Message(message) => messages.push(message),
-                Content::DeliveryTimestamp(_) => break,
-                Content::Status(status) => panic!("a second status: {status:?}"),
-            }
+        match self.inner.receive_into(request, &mut messages).await {
+            Ok(status) | Err(Error::Status(status)) => Received { status, messages },
+            Err(error) => panic!("{error}"),
         }
-        assert!(stream.message().await.unwrap().is_none(), "the delivery timestamp comes last");
-        Received { status, messages }
     }
 
     pub(crate) async fn acknowledge(&self, group: &str, topic: &str, handles: &[&str]) -> AckMessageResponse {
@@ -164,12 +144,7 @@ impl Client {
     }
 
     pub(crate) async fn route(&self, topic: &str) -> QueryRouteResponse {
-        let endpoints = Endpoints {
-            scheme: AddressScheme::IPv4 as i32,
-            addresses: vec![Address { host: "127.0.0.1".to_owned(), port: 4711 }],
-        };
-        let request =
-            self.request(QueryRouteRequest { topic: Some(resource(topic)), endpoints: Some(endpoints) });
+        let request = self.request(request::route(topic, "127.0.0.1", 4711));
         self.grpc.clone().query_route(request).await.unwrap().into_inner()
     }
 }
@@ -181,28 +156,15 @@ fn is_late(code: Code, began: Instant) -> bool {
 
 /// Signs a call with this date.
 pub(crate) fn sign<T>(request: &mut Request<T>, access_key: &str, secret_key: &str, date: &str) {
-    let header = mainstay_proto::signature::sign(access_key, secret_key, date);
-    request.metadata_mut().insert("authorization", header.parse().unwrap());
-    request.metadata_mut().insert("x-mq-date-time", date.parse().unwrap());
+    Credentials::new(access_key, secret_key).sign(request.metadata_mut(), date).unwrap();
 }
 
-pub(crate) fn resource(name: &str) -> Resource {
-    Resource { resource_namespace: String::new(), name: name.to_owned() }
-}
-
+/// A message without a time of birth, so that the broker has to supply one.
 pub(crate) fn message(topic: &str, id: &str, body: impl Into<Bytes>) -> Message {
-    Message {
-        topic: Some(resource(topic)),
-        system_properties: Some(SystemProperties {
-            message_id: id.to_owned(),
-            body_encoding: Encoding::Identity as i32,
-            message_type: MessageType::Normal as i32,
-            born_host: "tester".to_owned(),
-            ..SystemProperties::default()
-        }),
-        body: body.into(),
-        ..Message::default()
-    }
+    let system = SystemProperties { born_host: "tester".to_owned(), ..SystemProperties::default() };
+    let mut message = request::message(topic, id.to_owned(), body.into(), system);
+    message.system_properties.as_mut().unwrap().born_timestamp = None;
+    message
 }
 
 pub(crate) fn tagged(topic: &str, id: &str, tag: &str) -> Message {
@@ -213,19 +175,7 @@ pub(crate) fn tagged(topic: &str, id: &str, tag: &str) -> Message {
 
 /// Receives up to 32 messages of any tag, which stay invisible for longer than a test runs. Polls for up to `wait`.
 pub(crate) fn polling(group: &str, topic: &str, wait: Duration) -> ReceiveMessageRequest {
-    ReceiveMessageRequest {
-        group: Some(resource(group)),
-        message_queue: Some(MessageQueue { topic: Some(resource(topic)), id: -1, ..MessageQueue::default() }),
-        filter_expression: Some(FilterExpression {
-            r#type: FilterType::Tag as i32,
-            expression: "*".to_owned(),
-        }),
-        batch_size: 32,
-        invisible_duration: Some(Duration::from_secs(600).try_into().unwrap()),
-        auto_renew: false,
-        long_polling_timeout: Some(wait.try_into().unwrap()),
-        attempt_id: None,
-    }
+    request::receive(group, request::any_queue(topic), Duration::from_secs(600), wait)
 }
 
 pub(crate) fn code(status: &Option<Status>) -> Code {

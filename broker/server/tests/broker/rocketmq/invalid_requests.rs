@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_client::request::dead_letter;
 use mainstay_messaging::{Command, DeleteGroup, DeleteTopic, GroupName, Outcome, TopicName};
 use mainstay_proto::rocketmq::*;
 use tonic::Request;
@@ -230,13 +231,7 @@ async fn assert_invalid(servers: &[server::Server], topic: &str, handles: &[Stri
             assert_eq!(code(&acknowledged.entries[0].status), Code::InvalidReceiptHandle, "{acknowledged:?}");
             let changed = client.change("g", topic, handle, Duration::from_secs(30)).await;
             assert_eq!(code(&changed.status), Code::InvalidReceiptHandle, "{changed:?}");
-            let forward = ForwardMessageToDeadLetterQueueRequest {
-                group: Some(resource("g")),
-                topic: Some(resource(topic)),
-                receipt_handle: handle.clone(),
-                ..ForwardMessageToDeadLetterQueueRequest::default()
-            };
-            let forward = client.request(forward);
+            let forward = client.request(dead_letter("g", topic, handle));
             let moved = client.grpc.clone().forward_message_to_dead_letter_queue(forward).await.unwrap();
             assert_eq!(code(&moved.into_inner().status), Code::InvalidReceiptHandle);
         }

@@ -6,6 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use mainstay_checker::timing;
+use mainstay_client::request::dead_letter;
 use mainstay_messaging::TopicKind;
 use mainstay_proto::rocketmq::telemetry_command::Command as Telemetry;
 use mainstay_proto::rocketmq::*;
@@ -263,12 +264,7 @@ async fn a_leader_change_does_not_duplicate_a_dead_letter() {
     let survivor = client(&group, leader + 1);
     survivor.send_until_ok(vec![message("t", "poison", "x")]).await;
     let move_to_dead_letter_queue = async |got: &Message| {
-        let request = survivor.request(ForwardMessageToDeadLetterQueueRequest {
-            group: Some(resource("g")),
-            topic: Some(resource("t")),
-            receipt_handle: handle(got).to_owned(),
-            ..ForwardMessageToDeadLetterQueueRequest::default()
-        });
+        let request = survivor.request(dead_letter("g", "t", handle(got)));
         let answer = survivor.grpc.clone().forward_message_to_dead_letter_queue(request).await.unwrap();
         code(&answer.into_inner().status)
     };
