@@ -75,7 +75,7 @@ fn on_loopback() -> Result<Report> {
 }
 
 fn on_kubernetes(arguments: &Arguments) -> Result<Report> {
-    let world = e2e::world(&arguments.location.run_dir, false, images::build_product)?;
+    let world = e2e::world(&arguments.location.run_dir, false, images::build_for_demo)?;
     let result = kill_the_leader(&world);
     if result.is_err() {
         world.cluster().diagnose(&e2e::results().join("failed-demo"));

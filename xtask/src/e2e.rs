@@ -128,7 +128,8 @@ fn start(run_dir: &Path) -> Result<Box<dyn Cluster>> {
 fn install(cluster: Box<dyn Cluster>, programs: &Programs) -> Result<World> {
     programs.load(&*cluster)?;
     let build = programs.operator_build_id()?;
-    World::install(cluster, &repository(), programs.path("mainstay")?, &build, &results())
+    let (cli, driver) = (programs.path("mainstay")?, programs.path("mainstay-clients")?);
+    World::install(cluster, &repository(), cli, driver, &build, &results())
 }
 
 pub(crate) fn repository() -> PathBuf {

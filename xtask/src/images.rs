@@ -147,9 +147,9 @@ pub(crate) fn build() -> Result<Programs> {
     build_packages(Profile::Quick, product().chain(TEST_PACKAGES))
 }
 
-/// Builds only broker, operator and command line, for the demo.
-pub(crate) fn build_product() -> Result<Programs> {
-    build_packages(Profile::Quick, product())
+/// Builds only broker, operator, command line and the driver of the official clients, for the demo.
+pub(crate) fn build_for_demo() -> Result<Programs> {
+    build_packages(Profile::Quick, product().chain(["mainstay-clients"]))
 }
 
 /// Builds the broker and the program that runs it with official clients. They are not static, because not every

@@ -20,23 +20,19 @@ type refusalKey struct{}
 // queues of received messages by receipt handle, until takeQueue is called.
 var queues sync.Map
 
+// dialTimeout replaces the library's 5 s for a new connection, unless it is 0. It is in seconds.
+var dialTimeout atomic.Int32
+
 // observe installs the interceptor for all clients that are created later.
 func observe() {
 	create := rmq.NewRpcClient
 	rmq.NewRpcClient = func(target string, options ...rmq.RpcClientOption) (rmq.RpcClient, error) {
+		if timeout := dialTimeout.Load(); timeout > 0 {
+			options = append(options, rmq.WithRpcClientConnOption(rmq.WithDialTimeout(seconds(timeout))))
+		}
 		interceptors := rmq.WithDialOptions(grpc.WithChainUnaryInterceptor(observeCall), grpc.WithChainStreamInterceptor(observeStream))
 		return create(target, append(options, rmq.WithRpcClientConnOption(interceptors))...)
 	}
-}
-
-// sendCounted sends a message and counts the requests.
-func sendCounted(send func(context.Context) ([]*rmq.SendReceipt, error)) (*rmq.SendReceipt, int32, error) {
-	var tries atomic.Int32
-	receipts, err := send(context.WithValue(context.Background(), triesKey{}, &tries))
-	if err != nil {
-		return nil, tries.Load(), err
-	}
-	return receipts[0], tries.Load(), nil
 }
 
 // acknowledge also returns errors that the library hides.

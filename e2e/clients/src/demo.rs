@@ -41,7 +41,7 @@ pub(crate) async fn run(program: &Path, folder: &Path) -> Result<()> {
         let common = ["--endpoints", &endpoint, "--topic", TOPIC, "--group", TOPIC];
         let words = common.into_iter().chain(options.split(' ')).chain(more.iter().copied());
         let part = Part { name: role.to_owned(), arguments: words.map(str::to_owned).collect() };
-        Worker::start(launcher.command(LANGUAGE), folder, role, &[part])
+        Worker::start(launcher.driver(LANGUAGE), folder, role, &[part])
     };
     let mut consumer = start("consumer", CONSUME, &["--idle-after", &producer_ended.to_string_lossy()])?;
     let mut producer =

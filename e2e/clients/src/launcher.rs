@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use mainstay_checker::timing;
@@ -11,7 +11,10 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
+use crate::adapter::Adapter;
+use crate::classic::is_classic;
 use crate::scenarios::Scenario;
+use crate::steps::{self, Stage};
 use crate::{HANG_LIMIT, timings};
 
 /// The languages of the official clients.
@@ -65,7 +68,7 @@ impl Figures {
     }
 }
 
-/// A line in the output of a program.
+/// The result of a scenario, as a classic program prints it.
 #[derive(Debug, Deserialize)]
 struct Line {
     scenario: String,
@@ -117,7 +120,18 @@ impl Launcher {
     }
 
     pub(crate) fn command(&self, language: &str) -> Command {
-        let mut command = Command::new(&self.script);
+        self.for_language(Command::new(&self.script), language)
+    }
+
+    /// The command that runs producers and consumers with the library of a language.
+    pub(crate) fn driver(&self, language: &str) -> Command {
+        // This path stays valid when a build replaces the binary.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("mainstay-clients").arg("drive").arg(&self.script);
+        self.for_language(command, language)
+    }
+
+    fn for_language(&self, mut command: Command, language: &str) -> Command {
         command.arg(language).env("MAINSTAY_CLIENT_LOGS", &self.logs).stdin(Stdio::null()).kill_on_drop(true);
         command
     }
@@ -141,6 +155,32 @@ impl Launcher {
     /// # Errors
     /// If the program cannot be started. A scenario without a result counts as failed.
     pub(crate) async fn run_scenarios(
+        &self,
+        language: &str,
+        endpoint: &str,
+        access: &Access,
+        scenarios: &[Scenario],
+        mut on_result: impl FnMut(&str, &Verdict),
+    ) -> Result<BTreeMap<String, Verdict>> {
+        if is_classic(language) {
+            return self.run_classic_scenarios(language, endpoint, access, scenarios, on_result).await;
+        }
+        let adapter =
+            Adapter::start(self.command(language)).await.with_context(|| format!("start {language}"))?;
+        let mut verdicts = BTreeMap::new();
+        for scenario in scenarios {
+            let (began, stage) = (Instant::now(), Stage::new(&adapter, language, endpoint, access, scenario));
+            let outcome = steps::run(&stage, scenario.name).await;
+            let line =
+                Line { scenario: scenario.name.to_owned(), seconds: began.elapsed().as_secs_f64(), outcome };
+            let verdict = line.verdict(language);
+            on_result(scenario.name, &verdict);
+            verdicts.insert(line.scenario, verdict);
+        }
+        Ok(verdicts)
+    }
+
+    async fn run_classic_scenarios(
         &self,
         language: &str,
         endpoint: &str,

@@ -18,6 +18,7 @@ use crate::checks::{Files, Timeline};
 use crate::classic::is_classic;
 use crate::cluster::{Cluster, Policy};
 use crate::launcher::{Launcher, Verdict};
+use crate::libraries;
 use crate::report::Report;
 use crate::scenarios::Scenario;
 use crate::selection::Selection;
@@ -165,7 +166,7 @@ impl Run {
         admin.user(&user.name, &user.secret, &format!("{language}-*")).await?;
         let (mut senders, mut receivers, mut readers) = (Vec::new(), Vec::new(), Vec::new());
         for workload in workloads {
-            if let Some(reason) = workload.unsupported_in(language) {
+            if let Some(reason) = libraries::unsupported(language, workload.scenario.name) {
                 self.unsupported.push((language, *workload, reason));
                 continue;
             }
@@ -204,7 +205,7 @@ impl Run {
             add_file(&mut senders, "--send-until", &self.sent_enough);
         }
         let start = |role: &str, parts: &[Part]| {
-            Worker::start(launcher.command(language), folder, &format!("{language} {role}"), parts)
+            Worker::start(launcher.driver(language), folder, &format!("{language} {role}"), parts)
         };
         let consumers = start("consumers", &receivers)?;
         let producers = start("producers", &senders)?;

@@ -4,20 +4,24 @@
 //! its results as `cargo test` does, and as tables. If a library lacks a feature, the scenario is ignored with the
 //! reason. All others must pass.
 
+mod adapter;
 mod admin;
 mod broker;
 mod checks;
 mod classic;
 mod cluster;
 mod demo;
+mod drive;
 mod example;
 mod launcher;
 mod leader_kill;
+mod libraries;
 mod one_broker;
 mod proxy;
 mod report;
 mod scenarios;
 mod selection;
+mod steps;
 mod table;
 mod timings;
 mod worker;
@@ -28,7 +32,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 use futures::future::{FutureExt, OptionFuture, join, try_join_all};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -38,8 +42,7 @@ use crate::report::Report;
 use crate::selection::Selection;
 use crate::table::Results;
 
-/// How long anything may take before it counts as hanging. The programs give up a scenario earlier, with a better
-/// reason.
+/// How long anything may take before it counts as hanging. A scenario gives up earlier, with a better reason.
 pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Parser)]
@@ -68,6 +71,14 @@ struct Arguments {
     /// List the scenarios and stop
     #[arg(long)]
     list: bool,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run producers and consumers that write histories, and no test
+    Drive(drive::Arguments),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -82,7 +93,11 @@ fn main() -> ExitCode {
         Selection::everything().names().iter().for_each(|name| println!("{name}"));
         return ExitCode::SUCCESS;
     }
-    run(&arguments).unwrap_or_else(|error| {
+    let ended = match &arguments.command {
+        Some(Command::Drive(arguments)) => drive::run(arguments).map(|()| ExitCode::SUCCESS),
+        None => run(&arguments),
+    };
+    ended.unwrap_or_else(|error| {
         eprintln!("mainstay-clients: {error:#}");
         ExitCode::FAILURE
     })

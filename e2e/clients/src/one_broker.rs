@@ -73,7 +73,7 @@ impl Run<'_> {
             let details = format!("({:.1} s) {figures}", verdict.seconds);
             self.report.add(&format!("{language}/{scenario}"), &verdict.outcome, details.trim_end());
         };
-        // A gRPC program runs its scenarios one after the other and mostly waits, so two programs share them.
+        // gRPC scenarios run one after the other and mostly wait, so two adapters share them.
         let programs = if is_classic(language) { 1 } else { 2 };
         let endpoint = self.without_auth.endpoint(language);
         let shares = scenarios.chunks(scenarios.len().div_ceil(programs).max(1));

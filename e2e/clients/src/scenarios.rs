@@ -1,10 +1,10 @@
-//! The scenarios, and what each needs from the broker. The steps are in the programs of the clients.
+//! The scenarios, and what each needs from the broker. Their steps are in `steps`, and in the classic programs.
 
 use std::time::Duration;
 
 use mainstay_proto::control::{DeliveryOrder, TopicType};
 
-/// Maximum attempts in scenarios with dead letters. The programs use the same number.
+/// Maximum attempts in scenarios with dead letters.
 pub(crate) const ATTEMPTS: u32 = 3;
 
 /// Maximum attempts in other scenarios. This is the default of brokers.

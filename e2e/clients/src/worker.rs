@@ -9,7 +9,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::HANG_LIMIT;
 
 /// The counts that a part prints regularly.
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Counts {
     pub(crate) acknowledged: u64,
@@ -69,7 +69,7 @@ impl Worker {
         // The Python library prints a stack trace for every heartbeat that fails.
         let errors = folder.join(format!("{}.log", name.replace(' ', "-")));
         command.stderr(File::create(&errors).with_context(|| format!("create {}", errors.display()))?);
-        let mut child = command.stdout(Stdio::piped()).spawn().context("start e2e/clients/run")?;
+        let mut child = command.stdout(Stdio::piped()).spawn().context("start the driver")?;
         let output = child.stdout.take().context("no stdout")?;
         let (sender, counts) = watch::channel(BTreeMap::new());
         tokio::spawn(async move {

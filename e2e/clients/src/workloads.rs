@@ -130,18 +130,6 @@ impl Workload {
         self.scenario.name == "normal"
     }
 
-    /// Why the library of a language does not support this workload. `None` if it does.
-    pub(crate) fn unsupported_in(&self, language: &str) -> Option<&'static str> {
-        match (language, self.scenario.name) {
-            ("rust", "recall") => {
-                Some("the library cannot recall a message: its receipts have no recall handle")
-            }
-            ("rust", "push") => Some("the library has no push consumer"),
-            ("rust", "priority") => Some("the library cannot give a message a priority"),
-            _ => None,
-        }
-    }
-
     /// The options of the producer in a language. With Rust, a message that always fails blocks its message group for
     /// half a minute, so more message groups are needed.
     pub(crate) fn produce_in(&self, language: &str) -> Vec<&'static str> {

@@ -32,6 +32,7 @@ pub struct World {
     api: Api,
     repository: PathBuf,
     cli: PathBuf,
+    driver: PathBuf,
     clients: PathBuf,
     results: PathBuf,
     build: String,
@@ -39,12 +40,14 @@ pub struct World {
 }
 
 impl World {
-    /// Installs the chart in a running cluster that has the images. `cli` is the program `mainstay`. If `build` differs
-    /// from the last installation, the operator's pods are replaced. Histories and diagnostics go to `results`.
+    /// Installs the chart in a running cluster that has the images. `cli` is the program `mainstay`, and `driver` is
+    /// `mainstay-clients`. If `build` differs from the last installation, the operator's pods are replaced. Histories
+    /// and diagnostics go to `results`.
     pub fn install(
         cluster: Box<dyn Cluster>,
         repository: &Path,
         cli: &Path,
+        driver: &Path,
         build: &str,
         results: &Path,
     ) -> Result<Self> {
@@ -57,6 +60,7 @@ impl World {
             cluster,
             repository: repository.to_owned(),
             cli: staged(cli, &results)?,
+            driver: staged(driver, &results)?,
             clients: staged(&repository.join("e2e/clients"), &results)?,
             results,
             build: build.to_owned(),
@@ -105,7 +109,12 @@ impl World {
         &self.cli
     }
 
-    /// The program that starts test clients.
+    /// The program that runs test clients.
+    pub(crate) fn client_driver(&self) -> &Path {
+        &self.driver
+    }
+
+    /// The script that installs and starts the official libraries.
     pub(crate) fn client_launcher(&self) -> PathBuf {
         self.clients.join("run")
     }

@@ -22,10 +22,10 @@ record Connection(String address, String key, String secret, boolean tls, int ti
         String address = arguments.text("endpoints", "");
         int timeout = (int) (1_000 * arguments.number("request-timeout", TIMEOUT_SECONDS));
         if (arguments.command.equals("scenario")) {
-            return new Connection(address, "", "", arguments.has("tls"), timeout, 5_000);
+            return new Connection(address, "", "", false, timeout, 5_000);
         }
         return new Connection(address, arguments.text("access-key", ""), arguments.text("secret-key", ""),
-            arguments.has("tls"), timeout, IS_MEASURED && arguments.command.equals("produce") ? DEFAULT_INTERVAL : 10_000);
+            false, timeout, IS_MEASURED && arguments.command.equals("produce") ? DEFAULT_INTERVAL : 10_000);
     }
 
     Connection withTls() {

@@ -76,7 +76,7 @@ impl Client {
             }
         }
         let (mut command, endpoint) = launcher(deployment, options, endpoint, node, &name)?;
-        command.arg(options.language);
+        command.arg("drive").arg(world.client_launcher()).arg(options.language);
         if let Some(user) = &options.user {
             command.args(user.options()?);
         }
@@ -181,11 +181,11 @@ fn launcher(
     name: &str,
 ) -> Result<(Command, String)> {
     let world = deployment.world();
-    let (cluster, program) = (world.cluster(), world.client_launcher().into_os_string());
+    let (cluster, program) = (world.cluster(), world.client_driver().as_os_str());
     let mut command = match (&options.outside, node) {
-        (Some(_), _) => cluster.client_command_outside(&program)?,
-        (None, Some(node)) => cluster.client_command_on(node, &program)?,
-        (None, None) => cluster.client_command(&program)?,
+        (Some(_), _) => cluster.client_command_outside(program)?,
+        (None, Some(node)) => cluster.client_command_on(node, program)?,
+        (None, None) => cluster.client_command(program)?,
     };
     // The route names all brokers of the group, but a client with an address of its own must know only that one.
     let hosts = (endpoint != deployment.endpoint()).then(|| deployment.hosts_file(endpoint));
