@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::connect::{Target, change_error, rpc_error};
 use crate::output::{Format, Row, print_described, print_done, print_rows};
-use crate::retries::{self, Order, RetryArgs};
+use crate::retries::{self, OrderArgument, RetryArgs};
 use crate::times;
 
 #[derive(Debug, Subcommand)]
@@ -24,8 +24,8 @@ pub(crate) enum GroupCommand {
         #[arg(long, default_value_t = 17)]
         max_attempts: u32,
         /// Order in which it gets messages.
-        #[arg(long, value_enum, default_value_t = Order::Concurrent)]
-        order: Order,
+        #[arg(long, value_enum, default_value_t = OrderArgument::Concurrent)]
+        order: OrderArgument,
         #[command(flatten)]
         retries: RetryArgs,
     },
@@ -48,7 +48,7 @@ pub(crate) enum GroupCommand {
         topic: String,
         /// `earliest`, `latest`, or a time such as 2026-01-01T00:00:00Z.
         #[arg(long, value_parser = parse_reset)]
-        to: ResetTo,
+        to: ResetArgument,
     },
 }
 
@@ -69,18 +69,18 @@ impl StartAt {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResetTo {
+pub(crate) enum ResetArgument {
     Position(StartAt),
     /// Milliseconds since 1970.
     Time(u64),
 }
 
-fn parse_reset(text: &str) -> Result<ResetTo, String> {
+fn parse_reset(text: &str) -> Result<ResetArgument, String> {
     if let Ok(position) = StartAt::from_str(text, true) {
-        return Ok(ResetTo::Position(position));
+        return Ok(ResetArgument::Position(position));
     }
     let at = times::parse_time(text).map_err(|why| format!("{why}, nor earliest or latest"))?;
-    Ok(ResetTo::Time(times::unix_millis(at)))
+    Ok(ResetArgument::Time(times::unix_millis(at)))
 }
 
 #[derive(Debug, Serialize)]
@@ -96,7 +96,7 @@ impl GroupRow {
     fn new(group: ConsumerGroup) -> Self {
         Self {
             start: group.start().as_str_name().to_lowercase(),
-            order: Order::name(group.order()),
+            order: OrderArgument::name(group.order()),
             retry: retries::format_policy(group.retry.as_ref()),
             name: group.name,
             max_attempts: group.max_attempts,
@@ -203,8 +203,8 @@ pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) 
         }
         GroupCommand::Reset { name, topic, to } => {
             let (to, to_time_ms) = match to {
-                ResetTo::Position(position) => (position.to_proto(), None),
-                ResetTo::Time(ms) => (StartPosition::Unspecified.into(), Some(ms)),
+                ResetArgument::Position(position) => (position.to_proto(), None),
+                ResetArgument::Time(ms) => (StartPosition::Unspecified.into(), Some(ms)),
             };
             let request =
                 ResetConsumerGroupRequest { group: name.clone(), topic: topic.clone(), to, to_time_ms };

@@ -43,11 +43,11 @@ struct Cli {
     #[arg(long, short, global = true, value_enum, default_value_t = Format::Table, help_heading = "Output")]
     output: Format,
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CliCommand {
     #[command(flatten)]
     Kubernetes(KubernetesCommand),
     /// Create, list, describe and delete topics.
@@ -99,20 +99,20 @@ async fn main() -> ExitCode {
 }
 
 async fn run(mut cli: Cli) -> anyhow::Result<()> {
-    let needs_broker = !matches!(cli.command, Command::Kubernetes(_) | Command::Log(_));
+    let needs_broker = !matches!(cli.command, CliCommand::Kubernetes(_) | CliCommand::Log(_));
     let is_forwarded = needs_broker && cli.kubernetes.is_chosen();
     let _forward = is_forwarded.then(|| cli.kubernetes.find()?.connect(&mut cli.target)).transpose()?;
     match cli.command {
-        Command::Kubernetes(command) => cli.kubernetes.run(command, cli.output).await,
-        Command::Topic(command) => topics::run(command, &cli.target, cli.output).await,
-        Command::Group(command) => groups::run(command, &cli.target, cli.output).await,
-        Command::User(command) => users::run(command, &cli.target, cli.output).await,
-        Command::Cluster(command) => cluster::run(command, &cli.target, cli.output).await,
-        Command::Member(command) => members::run(command, &cli.target, cli.output).await,
-        Command::Quarantine(command) => quarantine::run(command, &cli.target, cli.output).await,
-        Command::Log(command) => log::run(command, cli.output),
-        Command::Dlq(command) => dead_letters::run(command, &cli.target, cli.output).await,
-        Command::Transaction(command) => transactions::run(command, &cli.target, cli.output).await,
-        Command::Message(command) => messages::run(command, &cli.target, cli.output).await,
+        CliCommand::Kubernetes(command) => cli.kubernetes.run(command, cli.output).await,
+        CliCommand::Topic(command) => topics::run(command, &cli.target, cli.output).await,
+        CliCommand::Group(command) => groups::run(command, &cli.target, cli.output).await,
+        CliCommand::User(command) => users::run(command, &cli.target, cli.output).await,
+        CliCommand::Cluster(command) => cluster::run(command, &cli.target, cli.output).await,
+        CliCommand::Member(command) => members::run(command, &cli.target, cli.output).await,
+        CliCommand::Quarantine(command) => quarantine::run(command, &cli.target, cli.output).await,
+        CliCommand::Log(command) => log::run(command, cli.output),
+        CliCommand::Dlq(command) => dead_letters::run(command, &cli.target, cli.output).await,
+        CliCommand::Transaction(command) => transactions::run(command, &cli.target, cli.output).await,
+        CliCommand::Message(command) => messages::run(command, &cli.target, cli.output).await,
     }
 }

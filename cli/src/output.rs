@@ -195,9 +195,9 @@ mod tests {
     use super::*;
 
     #[derive(Serialize)]
-    struct Number(u32);
+    struct NumberRow(u32);
 
-    impl Row for Number {
+    impl Row for NumberRow {
         const COLUMNS: &'static [&'static str] = &["number", "twice"];
 
         fn cells(&self) -> Vec<String> {
@@ -207,8 +207,8 @@ mod tests {
 
     #[test]
     fn later_parts_of_a_table_are_aligned_with_the_header() {
-        let first = table(&[Number(1)], true);
-        assert_eq!(first.lines().collect::<Vec<_>>(), [" NUMBER  TWICE", &table(&[Number(1)], false)]);
+        let first = table(&[NumberRow(1)], true);
+        assert_eq!(first.lines().collect::<Vec<_>>(), [" NUMBER  TWICE", &table(&[NumberRow(1)], false)]);
     }
 
     #[tokio::test]
@@ -217,7 +217,7 @@ mod tests {
             [(Some(Err(Status::unavailable("no leader"))), "no leader"), (None, "is incomplete")]
         {
             let results = [Ok(1), Ok(2)].into_iter().chain(last);
-            let read = |number| Some(ControlFlow::<(), _>::Continue(Number(number)));
+            let read = |number| Some(ControlFlow::<(), _>::Continue(NumberRow(number)));
             let error = print_results(Format::Json, tokio_stream::iter(results), read).await.unwrap_err();
             let message = format!("{error:#}");
             assert!(message.starts_with("stopped after 2 results: ") && message.contains(why), "{message}");

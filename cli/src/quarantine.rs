@@ -91,7 +91,7 @@ impl Row for FileRow {
 }
 
 #[derive(Debug, Serialize)]
-struct MessageRow {
+struct QuarantinedRow {
     record: String,
     topic: String,
     message_id: String,
@@ -101,7 +101,7 @@ struct MessageRow {
     born_at_ms: u64,
 }
 
-impl MessageRow {
+impl QuarantinedRow {
     fn new(message: QuarantinedMessage) -> Self {
         Self {
             record: format!("{}/{}", message.index, message.slot),
@@ -115,7 +115,7 @@ impl MessageRow {
     }
 }
 
-impl Row for MessageRow {
+impl Row for QuarantinedRow {
     const COLUMNS: &'static [&'static str] = &["record", "topic", "message id", "tag", "keys", "bytes"];
 
     fn cells(&self) -> Vec<String> {
@@ -166,7 +166,7 @@ pub(crate) async fn run(command: QuarantineCommand, target: &Target, format: For
             let member = find_member(&mut admin, &file).await?;
             let request = ShowQuarantineRequest { member, file: file.file, skip, limit };
             let shown = admin.show_quarantine(request).await.map_err(|s| rpc_error(&s))?.into_inner();
-            let rows: Vec<_> = shown.messages.into_iter().map(MessageRow::new).collect();
+            let rows: Vec<_> = shown.messages.into_iter().map(QuarantinedRow::new).collect();
             if format == Format::Table {
                 let (total, others) = (shown.total, shown.others);
                 print_line(&format!(

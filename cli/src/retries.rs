@@ -8,14 +8,14 @@ use mainstay_proto::control::{CustomizedRetry, DeliveryOrder, ExponentialRetry, 
 use mainstay_record::{format_duration, parse_duration};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Order {
+pub(crate) enum OrderArgument {
     /// Roughly in the order in which messages were stored. Failed messages come again later.
     Concurrent,
     /// One message of a message group at a time, in order.
     Fifo,
 }
 
-impl Order {
+impl OrderArgument {
     pub(crate) fn to_proto(self) -> i32 {
         match self {
             Self::Concurrent => DeliveryOrder::Concurrent,

@@ -16,8 +16,8 @@ pub(crate) enum TopicCommand {
     Create {
         name: String,
         /// Kind of messages that it takes.
-        #[arg(long = "type", value_enum, default_value_t = Kind::Normal)]
-        kind: Kind,
+        #[arg(long = "type", value_enum, default_value_t = TopicTypeArgument::Normal)]
+        kind: TopicTypeArgument,
         /// Number of queues in all broker groups together.
         #[arg(long, default_value_t = 8)]
         queues: u32,
@@ -35,7 +35,7 @@ pub(crate) enum TopicCommand {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum TopicTypeArgument {
     Normal,
     Fifo,
     Delay,
@@ -44,15 +44,15 @@ pub(crate) enum Kind {
     Mixed,
 }
 
-impl From<Kind> for TopicType {
-    fn from(kind: Kind) -> Self {
+impl From<TopicTypeArgument> for TopicType {
+    fn from(kind: TopicTypeArgument) -> Self {
         match kind {
-            Kind::Normal => Self::Normal,
-            Kind::Fifo => Self::Fifo,
-            Kind::Delay => Self::Delay,
-            Kind::Transaction => Self::Transaction,
-            Kind::Priority => Self::Priority,
-            Kind::Mixed => Self::Mixed,
+            TopicTypeArgument::Normal => Self::Normal,
+            TopicTypeArgument::Fifo => Self::Fifo,
+            TopicTypeArgument::Delay => Self::Delay,
+            TopicTypeArgument::Transaction => Self::Transaction,
+            TopicTypeArgument::Priority => Self::Priority,
+            TopicTypeArgument::Mixed => Self::Mixed,
         }
     }
 }

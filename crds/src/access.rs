@@ -41,7 +41,7 @@ pub struct Auth {
     pub enabled: bool,
     /// The user with all permissions. It exists from the first start on.
     #[serde(default)]
-    pub administrator: Administrator,
+    pub administrator: AdministratorSpec,
 }
 
 /// Where the administrator's credentials are.
@@ -51,7 +51,7 @@ pub struct Auth {
     validation = Rule::new(concat!("!has(self.secretName) || ", secret_name!("self.secretName")))
         .message("auth.administrator.secretName must be the name of a Secret in the same namespace")
 )]
-pub struct Administrator {
+pub struct AdministratorSpec {
     /// A Secret of type kubernetes.io/basic-auth in the same namespace: `username`, the access key, and `password`, the
     /// secret key of 8 to 256 printable characters. When it changes, the brokers use the new credentials without a
     /// restart. Absent: the operator generates a Secret with the cluster's name and `-admin`, and never changes it.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::schema::{absent_or, free_values, quantities};
 pub use crate::{
-    access::{Administrator, Auth, Authentication, Internal, Tls},
+    access::{AdministratorSpec, Auth, Authentication, Internal, Tls},
     network::{External, ExternalType, NetworkPolicy},
     pod::{AntiAffinity, PodSettings, Scheduling},
     storage::{FOREVER, Retention, Storage, WhenDeleted},
@@ -104,7 +104,7 @@ pub struct BrokerClusterSpec {
     pub replication: Replication,
     /// When a message counts as written on one broker.
     #[serde(default)]
-    pub flush: Flush,
+    pub flush: FlushSpec,
     /// The volume of each broker.
     #[serde(default)]
     pub storage: Storage,
@@ -156,7 +156,7 @@ pub const MAX_REPLICAS: i32 = 9;
 
 /// Replication mode of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum Mode {
+pub enum SpecMode {
     /// One copy.
     None,
     /// Acknowledged by the leader alone; followers may lag behind.
@@ -167,7 +167,7 @@ pub enum Mode {
     Raft,
 }
 
-impl std::fmt::Display for Mode {
+impl std::fmt::Display for SpecMode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::None => "None",
@@ -178,7 +178,7 @@ impl std::fmt::Display for Mode {
     }
 }
 
-impl Mode {
+impl SpecMode {
     /// Whether a group of so many replicas can have this mode. The schema has the same rule.
     pub const fn fits(self, replicas: i32) -> bool {
         match self {
@@ -195,8 +195,8 @@ impl Mode {
 pub struct Replication {
     /// Absent: None with one replica, Raft with more. Can be changed while the cluster runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "absent_or::<Mode>")]
-    pub mode: Option<Mode>,
+    #[schemars(schema_with = "absent_or::<SpecMode>")]
+    pub mode: Option<SpecMode>,
     /// Sync only: how many replicas must have a message before it is acknowledged. Absent: a majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "absent_or::<i32>", range(min = 2, max = 9))]
@@ -230,7 +230,7 @@ pub enum FlushType {
 /// Flush to disk.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Flush {
+pub struct FlushSpec {
     /// Sync or Async.
     #[serde(default, rename = "type")]
     pub type_: FlushType,
@@ -252,7 +252,7 @@ fn default_flush_interval() -> String {
     "200ms".to_owned()
 }
 
-impl Default for Flush {
+impl Default for FlushSpec {
     fn default() -> Self {
         Self { type_: FlushType::Sync, timeout: default_flush_timeout(), interval: default_flush_interval() }
     }
@@ -303,14 +303,14 @@ pub struct Resources {
 
 impl BrokerClusterSpec {
     /// The replication mode, with the same default as in the schema.
-    pub fn mode(&self) -> Mode {
-        self.replication.mode.unwrap_or(if self.replicas == 1 { Mode::None } else { Mode::Raft })
+    pub fn mode(&self) -> SpecMode {
+        self.replication.mode.unwrap_or(if self.replicas == 1 { SpecMode::None } else { SpecMode::Raft })
     }
 
     /// The write quorum in Sync mode. `None` in every other mode.
     pub fn min_in_sync(&self) -> Option<i32> {
         let majority = majority(self.replicas.unsigned_abs() as usize) as i32;
-        (self.mode() == Mode::Sync).then(|| self.replication.min_in_sync.unwrap_or(majority))
+        (self.mode() == SpecMode::Sync).then(|| self.replication.min_in_sync.unwrap_or(majority))
     }
 }
 

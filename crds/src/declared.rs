@@ -93,7 +93,7 @@ pub enum Start {
 
 /// The order in which a consumer group gets messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum Order {
+pub enum SpecOrder {
     #[default]
     Concurrent,
     /// One message of a message group at a time.
@@ -130,7 +130,7 @@ pub struct ConsumerGroupSpec {
     pub start: Start,
     /// Concurrent or Fifo.
     #[serde(default)]
-    pub order: Order,
+    pub order: SpecOrder,
     /// Deliveries of a message before it becomes a dead letter.
     #[serde(default = "default_max_attempts")]
     #[schemars(range(min = 1))]

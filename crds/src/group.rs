@@ -14,7 +14,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{actions::GroupActions, cluster::Mode, schema::absent_or};
+use crate::{actions::GroupActions, cluster::SpecMode, schema::absent_or};
 
 /// One broker group. Only the operator writes it.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub struct BrokerGroupSpec {
     /// How many members it should have.
     pub replicas: i32,
     /// The mode it should have.
-    pub mode: Mode,
+    pub mode: SpecMode,
     /// The write quorum it should have (Sync only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "absent_or::<i32>")]
@@ -143,7 +143,7 @@ pub struct BrokerGroupStatus {
     pub observed_generation: Option<i64>,
     /// The newest election order. Its epoch is never used again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub order: Option<Order>,
+    pub order: Option<RecordedOrder>,
     /// The newest membership that the operator has forced. Its version is never used again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<ForcedMembership>,
@@ -206,7 +206,7 @@ impl std::fmt::Display for OrderKind {
 /// One election order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Order {
+pub struct RecordedOrder {
     pub epoch: i64,
     /// Pod that should become the leader.
     pub member: String,
@@ -235,7 +235,7 @@ pub struct RecordedVoters {
     /// Version of the membership.
     pub version: i64,
     /// Replication mode. None with a single voter.
-    pub mode: Mode,
+    pub mode: SpecMode,
     /// How many voters must have an entry before it is committed.
     pub write_quorum: i32,
     /// Their node ids, hexadecimal.

@@ -3,7 +3,7 @@
 use kube::core::cel::Validator;
 use mainstay_crds::{
     BrokerClusterSpec,
-    cluster::{MAX_REPLICAS, Mode},
+    cluster::{MAX_REPLICAS, SpecMode},
     definitions,
 };
 use mainstay_record::{DURATION_PATTERN, majority, parse_duration};
@@ -71,7 +71,7 @@ fn min_in_sync_is_only_for_sync_and_at_most_replicas() {
 /// The API server accepts what the operator accepts, and then enough replicas exist for the write quorum.
 #[test]
 fn modes_and_quorums_are_those_of_the_operator() {
-    let accepts = |mode: Mode, replicas: i32, min: Option<i32>| {
+    let accepts = |mode: SpecMode, replicas: i32, min: Option<i32>| {
         let mut replication = json!({"mode": mode});
         if let Some(min) = min {
             replication["minInSync"] = min.into();
@@ -81,12 +81,12 @@ fn modes_and_quorums_are_those_of_the_operator() {
         (refusal(&object, None).is_none(), spec.min_in_sync())
     };
     for replicas in 1..=MAX_REPLICAS {
-        for mode in [Mode::None, Mode::Async, Mode::Sync, Mode::Raft] {
+        for mode in [SpecMode::None, SpecMode::Async, SpecMode::Sync, SpecMode::Raft] {
             let (accepted, min_in_sync) = accepts(mode, replicas, None);
             assert_eq!(accepted, mode.fits(replicas), "{mode:?} {replicas}");
-            assert_eq!(min_in_sync, (mode == Mode::Sync).then(|| majority(replicas as usize) as i32));
+            assert_eq!(min_in_sync, (mode == SpecMode::Sync).then(|| majority(replicas as usize) as i32));
         }
-        let (accepted, min_in_sync) = accepts(Mode::Sync, replicas, Some(4));
+        let (accepted, min_in_sync) = accepts(SpecMode::Sync, replicas, Some(4));
         assert_eq!((accepted, min_in_sync), (replicas >= 4, Some(4)), "{replicas}");
     }
 }

@@ -12,7 +12,9 @@ use kube::{
 use tokio::time::Instant;
 use tower::{BoxError, Service, timeout::TimeoutLayer};
 
-use crate::{group::decide::observed::Moment, leader_election::elector::ActiveLease, metrics::Metrics};
+use crate::{
+    group::decide::observed::Moment, leader_election::elector::ActiveLease, metrics::OperatorMetrics,
+};
 
 /// Longest time until the API server has begun to answer, with all repetitions of the request. Without a limit, the
 /// client would wait longer and longer between repetitions while the API server is busy, at last for minutes.
@@ -38,9 +40,9 @@ pub struct Context {
     pub client: Client,
     /// Only the operator that holds this lease may act.
     pub active_lease: ActiveLease,
-    pub metrics: Arc<Metrics>,
-    pub settings: Arc<Settings>,
-    pub clock: Clock,
+    pub metrics: Arc<OperatorMetrics>,
+    pub settings: Arc<OperatorSettings>,
+    pub clock: OperatorClock,
 }
 
 impl std::fmt::Debug for Context {
@@ -51,7 +53,7 @@ impl std::fmt::Debug for Context {
 
 /// Settings from the command line.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct OperatorSettings {
     /// Image of the brokers of clusters that name none.
     pub broker_image: String,
     /// DNS domain of the Kubernetes cluster.
@@ -68,9 +70,9 @@ pub struct Settings {
 
 /// Monotonic time since the start of the process.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock(Instant);
+pub struct OperatorClock(Instant);
 
-impl Clock {
+impl OperatorClock {
     pub fn start() -> Self {
         Self(Instant::now())
     }

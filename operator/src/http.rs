@@ -3,31 +3,31 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{Router, extract::State, http::StatusCode, routing::get};
-use mainstay_port::{HTTP_CONNECTIONS, Limits, Port, serve_http};
+use mainstay_port::{ConnectionLimits, HTTP_CONNECTIONS, Port, serve_http};
 use tokio::net::TcpListener;
 
-use crate::{leader_election::elector::ActiveLease, metrics::Metrics};
+use crate::{leader_election::elector::ActiveLease, metrics::OperatorMetrics};
 
 /// A process that has not checked its lease for this long is stuck, and the liveness probe fails.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
-struct Shared {
-    metrics: Arc<Metrics>,
+struct HttpState {
+    metrics: Arc<OperatorMetrics>,
     active_lease: ActiveLease,
 }
 
 /// Serves `/livez`, `/readyz` and `/metrics` until the process ends.
-pub async fn serve(listener: TcpListener, metrics: Arc<Metrics>, active_lease: ActiveLease) {
+pub async fn serve(listener: TcpListener, metrics: Arc<OperatorMetrics>, active_lease: ActiveLease) {
     let router = Router::new()
         .route("/livez", get(alive))
         .route("/readyz", get(alive))
         .route("/metrics", get(render))
-        .with_state(Shared { metrics, active_lease });
-    serve_http(Port::new("http", Limits::of(HTTP_CONNECTIONS)), listener, router).await;
+        .with_state(HttpState { metrics, active_lease });
+    serve_http(Port::new("http", ConnectionLimits::of(HTTP_CONNECTIONS)), listener, router).await;
 }
 
-async fn alive(State(shared): State<Shared>) -> (StatusCode, &'static str) {
+async fn alive(State(shared): State<HttpState>) -> (StatusCode, &'static str) {
     if shared.active_lease.since_last_check() < STUCK_AFTER {
         (StatusCode::OK, "ok\n")
     } else {
@@ -35,7 +35,7 @@ async fn alive(State(shared): State<Shared>) -> (StatusCode, &'static str) {
     }
 }
 
-async fn render(State(shared): State<Shared>) -> String {
+async fn render(State(shared): State<HttpState>) -> String {
     shared.metrics.active.set(i64::from(shared.active_lease.is_held()));
     shared.metrics.render()
 }

@@ -6,13 +6,13 @@ use anyhow::{Context as _, bail};
 use clap::{Parser, Subcommand};
 use kube::{Api, client::ClientBuilder};
 use mainstay_operator::{
-    context::{Clock, Context, REQUEST_TIMEOUT, Settings, limit_requests},
+    context::{Context, OperatorClock, OperatorSettings, REQUEST_TIMEOUT, limit_requests},
     http,
     leader_election::{
-        Timing,
+        LeaseTiming,
         elector::{ActiveLease, LeaderElector},
     },
-    metrics::Metrics,
+    metrics::OperatorMetrics,
     names, watcher,
 };
 use tokio::{
@@ -26,13 +26,13 @@ use tracing::info;
 #[command(name = "mainstay-operator", version, about = "Runs Mainstay broker clusters on Kubernetes")]
 struct Arguments {
     #[command(subcommand)]
-    command: Command,
+    command: OperatorCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum OperatorCommand {
     /// Runs the operator.
-    Run(Box<Run>),
+    Run(Box<RunArguments>),
     /// Prints the custom resource definitions as YAML.
     Crds {
         /// Writes one file per definition into this folder instead.
@@ -42,7 +42,7 @@ enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-struct Run {
+struct RunArguments {
     /// Image of the brokers of clusters that name none.
     #[arg(long, env = "MAINSTAY_BROKER_IMAGE")]
     broker_image: String,
@@ -71,8 +71,8 @@ struct Run {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Crds { directory } => print_crds(directory),
-        Command::Run(run) => start(*run),
+        OperatorCommand::Crds { directory } => print_crds(directory),
+        OperatorCommand::Run(run) => start(*run),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -103,7 +103,7 @@ fn print_crds(directory: Option<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start(run: Run) -> anyhow::Result<()> {
+fn start(run: RunArguments) -> anyhow::Result<()> {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
@@ -116,10 +116,10 @@ fn start(run: Run) -> anyhow::Result<()> {
     runtime.block_on(operate(run))
 }
 
-async fn operate(run: Run) -> anyhow::Result<()> {
-    let clock = Clock::start();
+async fn operate(run: RunArguments) -> anyhow::Result<()> {
+    let clock = OperatorClock::start();
     let active_lease = ActiveLease::new(clock);
-    let metrics = Arc::new(Metrics::default());
+    let metrics = Arc::new(OperatorMetrics::default());
     let listener =
         TcpListener::bind(run.listen).await.with_context(|| format!("cannot listen on {}", run.listen))?;
     let mut server = tokio::spawn(http::serve(listener, metrics.clone(), active_lease.clone()));
@@ -129,7 +129,7 @@ async fn operate(run: Run) -> anyhow::Result<()> {
         Some(identity) => identity,
         None => format!("{}-{}", names::FIELD_MANAGER, std::process::id()),
     };
-    let settings = Settings {
+    let settings = OperatorSettings {
         broker_image: run.broker_image,
         domain: run.cluster_domain,
         namespace: run.namespace.clone(),
@@ -145,7 +145,7 @@ async fn operate(run: Run) -> anyhow::Result<()> {
         clock,
     };
     let leases = Api::namespaced(client, &run.namespace);
-    let elector = LeaderElector::new(leases, run.lease, identity, Timing::default(), active_lease);
+    let elector = LeaderElector::new(leases, run.lease, identity, LeaseTiming::default(), active_lease);
     let namespaces: Vec<String> = run.watch_namespaces.into_iter().filter(|name| !name.is_empty()).collect();
     let watch = |stop: &CancellationToken| {
         let all = namespaces.is_empty().then_some(None);

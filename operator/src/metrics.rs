@@ -21,7 +21,7 @@ pub struct ActionLabel {
 }
 
 #[derive(Debug)]
-pub struct Metrics {
+pub struct OperatorMetrics {
     registry: Registry,
     /// 1 on the active operator.
     pub active: Gauge,
@@ -34,7 +34,7 @@ pub struct Metrics {
     pub(crate) verdicts: Verdicts,
 }
 
-impl Default for Metrics {
+impl Default for OperatorMetrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix(PREFIX);
         let buckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5];
@@ -58,7 +58,7 @@ impl Default for Metrics {
     }
 }
 
-impl Metrics {
+impl OperatorMetrics {
     pub fn count(&self, action: &'static str, outcome: &'static str) {
         self.actions.get_or_create(&ActionLabel { action, outcome }).inc();
     }

@@ -51,7 +51,7 @@ pub(crate) fn every_target(seconds: u32) -> Result<()> {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     mainstay_clusters::ensure_fuzz_packages()?;
-    let program = Program::build()?;
+    let program = Fuzzer::build()?;
     let known = program.targets()?;
     let chosen = match arguments.targets.is_empty() {
         true => known.clone(),
@@ -87,12 +87,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 /// The instrumented program, and the folder for its files.
-struct Program {
+struct Fuzzer {
     path: PathBuf,
     folder: PathBuf,
 }
 
-impl Program {
+impl Fuzzer {
     fn build() -> Result<Self> {
         let step = Step::start("building the fuzz targets", "about 10 minutes the first time");
         let (host, folder) = (host()?, e2e::repository().join("target/fuzz"));

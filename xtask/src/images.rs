@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use mainstay_clusters::{Cluster, Image, Step};
-use serde::Deserialize;
 
 use crate::cargo::cargo;
 use crate::cluster::Location;
@@ -202,24 +201,9 @@ fn build_binaries(mut cargo: Command, packages: &[&'static str]) -> Result<Vec<B
         .collect()
 }
 
-/// The fields we need from cargo's messages about programs.
-#[derive(Deserialize)]
-struct Artifact {
-    target: Target,
-    executable: Option<PathBuf>,
-}
-
-#[derive(Deserialize)]
-struct Target {
-    name: String,
-}
-
 fn executable(messages: &str, name: &str) -> Option<PathBuf> {
-    messages
-        .lines()
-        // Messages of other kinds have other fields.
-        .filter_map(|line| serde_json::from_str::<Artifact>(line).ok())
-        .find_map(|artifact| artifact.executable.filter(|_| artifact.target.name == name))
+    let mut programs = messages.lines().filter_map(crate::test_programs::program);
+    programs.find(|program| program.target == name).map(|program| program.path)
 }
 
 fn write_image(binary: &Binary, tag: &str, folder: &Path) -> Result<PathBuf> {
@@ -243,10 +227,13 @@ mod tests {
 
     #[test]
     fn the_program_is_found_among_cargos_messages() {
-        let messages = r#"{"reason":"build-script-executed","package_id":"x"}
-{"reason":"compiler-artifact","target":{"name":"mainstay-broker"},"executable":null}
-{"reason":"compiler-artifact","target":{"name":"mainstay-broker"},"executable":"/t/mainstay-broker"}
-"#;
+        let artifact = r#""package_id":"w#x@1","profile":{"test":false},"target":{"name":"mainstay-broker"}"#;
+        let messages = &format!(
+            r#"{{"reason":"build-script-executed","package_id":"x"}}
+{{"reason":"compiler-artifact",{artifact},"executable":null}}
+{{"reason":"compiler-artifact",{artifact},"executable":"/t/mainstay-broker"}}
+"#
+        );
         assert_eq!(executable(messages, "mainstay-broker"), Some("/t/mainstay-broker".into()));
         assert_eq!(executable(messages, "mainstay-operator"), None);
     }

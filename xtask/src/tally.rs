@@ -23,7 +23,7 @@ const MAX_ROWS: usize = 40;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tally {
     passed: usize,
-    failures: Vec<Failure>,
+    failures: Vec<FailedTest>,
     /// Tests that were not run, with the reason.
     skipped: Vec<String>,
     times: Vec<Time>,
@@ -33,12 +33,12 @@ pub(crate) struct Tally {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Failure {
+struct FailedTest {
     name: String,
     output: Vec<String>,
 }
 
-impl Failure {
+impl FailedTest {
     /// The name and the beginning of the output, in one line.
     fn summary(&self) -> String {
         let output: Vec<&str> = self.output.iter().map(|line| line.trim()).collect();
@@ -109,7 +109,7 @@ impl Tally {
 
     /// Adds a failed test. The output that follows belongs to it.
     fn start_failure(&mut self, name: impl Into<String>) {
-        self.failures.push(Failure { name: name.into(), output: Vec::new() });
+        self.failures.push(FailedTest { name: name.into(), output: Vec::new() });
         self.current_failure = Some(self.failures.len() - 1);
     }
 

@@ -48,22 +48,23 @@ pub(crate) fn broker() -> Result<PathBuf> {
 #[derive(Debug, Deserialize)]
 struct Artifact {
     package_id: String,
-    target: Target,
-    profile: Profile,
+    target: ArtifactTarget,
+    profile: ArtifactProfile,
     executable: Option<PathBuf>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Target {
+struct ArtifactTarget {
     name: String,
 }
 
 #[derive(Debug, Deserialize)]
-struct Profile {
+struct ArtifactProfile {
     test: bool,
 }
 
-fn program(line: &str) -> Option<Program> {
+/// The program that a line of `cargo --message-format=json` announces, if any.
+pub(crate) fn program(line: &str) -> Option<Program> {
     // Messages of other kinds have other fields.
     let artifact: Artifact = serde_json::from_str(line).ok()?;
     Some(Program {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstay_node::config::Member;
+use mainstay_node::config::MemberConfig;
 use mainstay_node::peers::clients;
 use mainstay_proto::control::{
     BrokerStatus, ClusterStatusResponse, ListTransactionsRequest, ListTransactionsResponse,
@@ -29,7 +29,7 @@ pub(crate) async fn cluster_status(admin: &AdminService) -> Answer<ClusterStatus
     Ok(Response::new(ClusterStatusResponse { brokers }))
 }
 
-async fn broker_status(admin: &AdminService, group: GroupId, member: &Member) -> BrokerStatus {
+async fn broker_status(admin: &AdminService, group: GroupId, member: &MemberConfig) -> BrokerStatus {
     let mut broker = BrokerStatus {
         group: group.0,
         member: member.name.clone(),

@@ -3,7 +3,7 @@
 //! The broker that holds the connection checks the signature. Rights are checked where a name is resolved (`names`),
 //! so no handler gets a topic or a consumer group without them.
 
-use mainstay_messaging::{Action, GroupName, Resource, TopicName, UserName};
+use mainstay_messaging::{GroupName, Resource, TopicName, UserAction, UserName};
 use mainstay_remoting::{Frame, response, signature};
 use subtle::ConstantTimeEq;
 
@@ -31,7 +31,7 @@ pub(crate) fn authenticate(api: &ClassicApi, frame: &Frame) -> Result<Option<Use
 pub(crate) fn require(
     api: &ClassicApi,
     request: &Request,
-    action: Action,
+    action: UserAction,
     resource: Resource<'_>,
 ) -> Result<(), Failure> {
     Ok(api.service.access.require(request.user.as_ref(), action, resource)?)
@@ -44,8 +44,8 @@ pub(crate) fn require_again(
     group: &GroupName,
     topic: &TopicName,
 ) -> Result<(), Failure> {
-    require(api, request, Action::Subscribe, Resource::Group(group.as_str()))?;
-    require(api, request, Action::Subscribe, Resource::Topic(topic.as_str()))
+    require(api, request, UserAction::Subscribe, Resource::Group(group.as_str()))?;
+    require(api, request, UserAction::Subscribe, Resource::Topic(topic.as_str()))
 }
 
 pub(crate) fn require_admin(api: &ClassicApi, request: &Request) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 //! Which member reads which queue: locks for orderly consumers, and assignments for those that leave it to the broker.
 
 use mainstay_messaging::classic::{GroupChange, RequestMode, TopicQueue};
-use mainstay_messaging::{Action, QueueId, Topic};
+use mainstay_messaging::{QueueId, Topic, UserAction};
 use mainstay_remoting::body::MessageQueue;
 use mainstay_remoting::{WireError, body, request};
 use mainstay_service::broker_name;
@@ -37,7 +37,7 @@ pub(crate) async fn lock_queues(api: &ClassicApi, request: &Request) -> Handled 
 
 pub(crate) async fn assignment(api: &ClassicApi, request: &Request) -> Handled {
     let asked: body::QueryAssignment = body::decode(&request.body)?;
-    let topic = names::topic(api, request, &asked.topic, Action::Subscribe).await?;
+    let topic = names::topic(api, request, &asked.topic, UserAction::Subscribe).await?;
     let group =
         api.service.members.of(&names::group(api, request, &asked.consumer_group).await?.name).await?;
     let mode = group.mode(&asked.topic);
@@ -76,7 +76,7 @@ pub(crate) async fn set_request_mode(api: &ClassicApi, request: &Request) -> Han
         "PULL" => RequestMode::Pull,
         _ => return Err(WireError::Invalid("mode").into()),
     };
-    let topic = names::topic(api, request, &asked.topic, Action::Manage).await?.name;
+    let topic = names::topic(api, request, &asked.topic, UserAction::Manage).await?.name;
     let group = names::group(api, request, &asked.consumer_group).await?.name;
     members::change_group(api, &group, GroupChange::SetMode { topic, mode }, request.deadline()).await?;
     Ok(ok().into())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mainstay_messaging::{Action, Resource};
+use mainstay_messaging::{Resource, UserAction};
 use mainstay_proto::control::{Audience, ClientCall, ClientCallResult};
 use mainstay_remoting::{Frame, response};
 use rand::seq::SliceRandom;
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::ClassicApi;
 use crate::exchange::{Failure, reject};
 use crate::relay::peer_client;
-use crate::session::{ANSWER_TIMEOUT, Identity, Session};
+use crate::session::{ANSWER_TIMEOUT, ClientIdentity, Session};
 
 /// How long another broker may take to pass on a one-way request.
 const ONE_WAY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -102,7 +102,7 @@ pub(crate) async fn call_own(api: &ClassicApi, call: &ClientCall) -> ClientCallR
     result
 }
 
-fn is_called(api: &ClassicApi, identity: &Identity, call: &ClientCall) -> bool {
+fn is_called(api: &ClassicApi, identity: &ClientIdentity, call: &ClientCall) -> bool {
     let topic = Resource::Topic(&call.publisher_of);
     match call.audience() {
         Audience::Consumers => identity.consumer_groups.contains_key(&call.name),
@@ -115,7 +115,7 @@ fn is_called(api: &ClassicApi, identity: &Identity, call: &ClientCall) -> bool {
         }
         Audience::Producer => identity.producer_groups.get(&call.name).is_some_and(|user| {
             call.publisher_of.is_empty()
-                || api.service.access.require(user.as_ref(), Action::Publish, topic).is_ok()
+                || api.service.access.require(user.as_ref(), UserAction::Publish, topic).is_ok()
         }),
     }
 }

@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use mainstay_node::connection::Connection;
 use mainstay_node::memory::{Account, Basis, Held, Purpose};
-use mainstay_port::Reason;
+use mainstay_port::PortRefusal;
 use mainstay_remoting::{FrameKind, response};
 use tokio::io::{AsyncWriteExt, BufReader, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -24,7 +24,7 @@ use tonic::transport::server::Connected;
 use tracing::debug;
 
 use crate::exchange::{ConnectionEnds, Failure, Request, Response, reject};
-use crate::frames::{BUFFER_BYTES, Incoming, REQUEST_OVERHEAD, Socket};
+use crate::frames::{BUFFER_BYTES, Incoming, REQUEST_OVERHEAD, SocketReader};
 use crate::session::{Outgoing, Session};
 use crate::{ClassicApi, dispatch, frames, members, relay, send};
 
@@ -62,7 +62,7 @@ pub(crate) async fn serve(api: &ClassicApi, connection: Connection) {
             && error.kind() == io::ErrorKind::InvalidData
         {
             debug!(client = %ends.client, %error, "closing a classic connection after an invalid frame");
-            session.peer.visitor.report(Reason::Invalid);
+            session.peer.visitor.report(PortRefusal::Invalid);
         }
     };
     let writing = async {
@@ -71,7 +71,7 @@ pub(crate) async fn serve(api: &ClassicApi, connection: Connection) {
             .await
             .is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)
         {
-            session.peer.visitor.turn_away(Reason::SlowReader);
+            session.peer.visitor.turn_away(PortRefusal::SlowReader);
         }
     };
     tokio::join!(biased; reading, writing);
@@ -81,7 +81,7 @@ pub(crate) async fn serve(api: &ClassicApi, connection: Connection) {
     }
 }
 
-async fn run_requests(api: &ClassicApi, session: &Arc<Session>, socket: Socket) -> io::Result<()> {
+async fn run_requests(api: &ClassicApi, session: &Arc<Session>, socket: SocketReader) -> io::Result<()> {
     let slots = &Arc::new(Semaphore::new(MAX_IN_FLIGHT));
     let (peer, newcomer) = (&session.peer, &frames::account_of_newcomer(api, &session.peer));
     let frames = futures::stream::unfold(socket, |mut socket| async move {
@@ -141,7 +141,7 @@ async fn run_request(
         };
         handled
     } else {
-        session.peer.visitor.report(Reason::NoMemory);
+        session.peer.visitor.report(PortRefusal::NoMemory);
         Err(reject(response::SYSTEM_BUSY, "the broker's memory for held pulls is used up"))
     };
     let Response { frame, mut memory } = handled.unwrap_or_else(Failure::response);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mainstay_node::connection::{Connection, PeerInfo};
 use mainstay_node::memory::{Account, Basis, Held, Purpose};
-use mainstay_port::Reason;
+use mainstay_port::PortRefusal;
 use mainstay_remoting::Frame;
 use mainstay_service::MAX_BODY_BYTES;
 use tokio::io::{AsyncReadExt, BufReader, ReadHalf};
@@ -36,7 +36,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a frame to get memory, and again to arrive. By then the client has long given up its request.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) type Socket = BufReader<ReadHalf<Connection>>;
+pub(crate) type SocketReader = BufReader<ReadHalf<Connection>>;
 
 pub(crate) struct Incoming {
     pub(crate) frame: Frame,
@@ -56,7 +56,7 @@ pub(crate) fn account_of_newcomer(api: &ClassicApi, peer: &PeerInfo) -> Arc<Acco
 
 pub(crate) async fn read_frame(
     api: &ClassicApi,
-    socket: &mut Socket,
+    socket: &mut SocketReader,
     slots: &Arc<Semaphore>,
     peer: &PeerInfo,
     newcomer: &Arc<Account>,
@@ -81,7 +81,7 @@ pub(crate) async fn read_frame(
         }
         let end = length.min(buffer.len() + if whole.is_some() { PART_BYTES } else { BUFFER_BYTES });
         let read = timeout_at(until.min(Instant::now() + PART_TIMEOUT), fill(socket, &mut buffer, end)).await;
-        read.inspect_err(|_| peer.visitor.report(Reason::SlowRequest))??;
+        read.inspect_err(|_| peer.visitor.report(PortRefusal::SlowRequest))??;
     }
     let frame = Frame::decode(&buffer.into()).map_err(invalid)?;
     let payer = peer.account().unwrap_or_else(|| classify(api, &frame, peer, newcomer));
@@ -112,11 +112,11 @@ fn classify<'a>(
 
 async fn reserve(peer: &PeerInfo, account: &Account, basis: Basis, bytes: usize) -> io::Result<Held> {
     let reserved = timeout(FRAME_TIMEOUT, account.reserve(Purpose::of_call(bytes), basis, bytes)).await;
-    Ok(reserved.inspect_err(|_| peer.visitor.report(Reason::NoMemory))?)
+    Ok(reserved.inspect_err(|_| peer.visitor.report(PortRefusal::NoMemory))?)
 }
 
 /// Reads until `buffer` has `end` bytes.
-async fn fill(socket: &mut Socket, buffer: &mut Vec<u8>, end: usize) -> io::Result<()> {
+async fn fill(socket: &mut SocketReader, buffer: &mut Vec<u8>, end: usize) -> io::Result<()> {
     while buffer.len() < end {
         let mut part = (&mut *socket).take((end - buffer.len()) as u64);
         if part.read_buf(buffer).await? == 0 {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::classic::{Expression, GroupChange, Member, MessageModel, Selector};
-use mainstay_messaging::{Action, GroupName, Resource, UserName};
+use mainstay_messaging::{GroupName, Resource, UserAction, UserName};
 use mainstay_proto::control::Audience;
 use mainstay_record::GroupId;
 use mainstay_remoting::{Frame, body, request, response};
@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::callbacks::client_call;
 use crate::exchange::{Failure, Handled, Request, TIMEOUT, ok, ok_json, reject};
 use crate::names::client_id;
-use crate::session::{Identity, Session, describe};
+use crate::session::{ClientIdentity, Session, describe};
 use crate::{ClassicApi, access, callbacks, id_owners, names, relay, session};
 
 /// Marks a leave that the broker sends for a closed connection.
@@ -36,7 +36,7 @@ pub(crate) async fn register(api: &ClassicApi, request: &Request, session: &Arc<
     let permitted = consumers
         .iter()
         .map(|consumer| consumer.group_name.clone())
-        .filter(|group| access::require(api, request, Action::Subscribe, Resource::Group(group)).is_ok());
+        .filter(|group| access::require(api, request, UserAction::Subscribe, Resource::Group(group)).is_ok());
     let producers = heartbeat.producer_data_set.into_iter().flatten().map(|producer| producer.group_name);
     let with_user = |group| (group, request.user.clone());
     session::identify(api, session, request, |identity| {
@@ -67,7 +67,7 @@ pub(crate) async fn unregister(api: &ClassicApi, request: &Request, session: &Ar
 
 /// Lets the consumers of a closed connection leave.
 pub(crate) async fn disconnected(api: &ClassicApi, session: &Session) {
-    let Identity { client, consumer_groups, .. } = std::mem::take(&mut *session.identity.lock());
+    let ClientIdentity { client, consumer_groups, .. } = std::mem::take(&mut *session.identity.lock());
     let until = Instant::now() + LEAVE_TIMEOUT;
     for (group, user) in consumer_groups {
         leave_for(api, session, &client, &group, user, until).await;
@@ -153,7 +153,7 @@ async fn join_group(
 
 pub(crate) async fn leave(api: &ClassicApi, request: &Request) -> Handled {
     let name = request.fields.text("consumerGroup")?;
-    access::require(api, request, Action::Subscribe, Resource::Group(name))?;
+    access::require(api, request, UserAction::Subscribe, Resource::Group(name))?;
     let (group, client): (GroupName, _) =
         (request.fields.required("consumerGroup")?, client_id(request.fields.text("clientID")?)?);
     let member = (group.clone(), client.clone());
@@ -203,7 +203,7 @@ fn member(request: &Request, client: &str, consumer: body::Consumer) -> Member {
     description["clientAddr"] = json!(SocketAddr::new(request.ends.client.ip(), 0));
     description["consumeType"] = consumer.consume_type.into();
     description["consumeFromWhere"] = consumer.consume_from_where.into();
-    let subscription = |given: body::Subscription| {
+    let subscription = |given: body::SubscriptionData| {
         let expression = expression(&given.expression_type, &given.sub_string);
         Some((
             given.topic.parse().ok()?,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use mainstay_messaging::classic::{ClassicFields, QueuedMessage, TopicQueue, delay_of_level, log_offset};
 use mainstay_messaging::{
-    Action, Encoding, MessageKind, Publish, QueueId, Resource, Topic, TopicKind, TopicName,
+    Encoding, MessageKind, Publish, QueueId, Resource, Topic, TopicKind, TopicName, UserAction,
 };
 use mainstay_node::memory::{AnswerReservation, FIELD_OVERHEAD};
 use mainstay_record::{RecordId, Timestamp};
@@ -249,7 +249,7 @@ pub(crate) async fn load_named(
     api: &ClassicApi,
     request: &Request,
     record: RecordId,
-    action: Action,
+    action: UserAction,
     codecs: Codecs,
 ) -> Result<(StoredMessage, AnswerReservation), Failure> {
     let loaded = Box::pin(api.service.loader.load_named(record, request.reading(codecs))).await?;

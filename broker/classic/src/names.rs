@@ -4,7 +4,7 @@
 
 use mainstay_messaging::classic::{MAX_CLIENT_BYTES, TopicQueue};
 use mainstay_messaging::{
-    Action, ConsumerGroup, DeliveryOrder, GroupName, QueueId, Resource, Topic, TopicKind, TopicName,
+    ConsumerGroup, DeliveryOrder, GroupName, QueueId, Resource, Topic, TopicKind, TopicName, UserAction,
 };
 use mainstay_remoting::WireError;
 use mainstay_remoting::body::MessageQueue;
@@ -17,7 +17,7 @@ pub(crate) async fn topic(
     api: &ClassicApi,
     request: &Request,
     name: &str,
-    action: Action,
+    action: UserAction,
 ) -> Result<Topic, Failure> {
     access::require(api, request, action, Resource::Topic(name))?;
     permitted_topic(api, request, name).await
@@ -42,7 +42,7 @@ async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Resul
         group(api, request, owner.as_str()).await?;
     }
     let is_created_by_send = super::dispatch::is_send(request.code)
-        && access::require(api, request, Action::Manage, Resource::Topic(name)).is_ok();
+        && access::require(api, request, UserAction::Manage, Resource::Topic(name)).is_ok();
     let new = |name: &TopicName| {
         // Anybody may ask for a route, so that must not create the trace topic.
         if name.retry_group().is_some() || (name.is_trace() && request.code != GET_ROUTEINFO_BY_TOPIC) {
@@ -54,7 +54,7 @@ async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Resul
 }
 
 pub(crate) async fn group(api: &ClassicApi, request: &Request, name: &str) -> Result<ConsumerGroup, Failure> {
-    access::require(api, request, Action::Subscribe, Resource::Group(name))?;
+    access::require(api, request, UserAction::Subscribe, Resource::Group(name))?;
     if let Some(group) = api.service.catalog.metadata().group(name) {
         return Ok(group.clone());
     }
@@ -69,7 +69,7 @@ pub(crate) async fn consumer_group(api: &ClassicApi, request: &Request) -> Resul
 
 /// The queue in the fields `topic` and `queueId`, for reading.
 pub(crate) async fn queue(api: &ClassicApi, request: &Request) -> Result<TopicQueue, Failure> {
-    let topic = topic(api, request, request.fields.text("topic")?, Action::Subscribe).await?;
+    let topic = topic(api, request, request.fields.text("topic")?, UserAction::Subscribe).await?;
     Ok(TopicQueue { id: queue_id(api, &topic, request.fields.required("queueId")?)?, topic: topic.name })
 }
 

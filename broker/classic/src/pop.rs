@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use mainstay_messaging::classic::{QueuedMessage, TopicQueue};
-use mainstay_messaging::{Ack, Action, Delivery, QueueOffset, QueueSelection};
+use mainstay_messaging::{Ack, Delivery, QueueOffset, QueueSelection, UserAction};
 use mainstay_record::Timestamp;
 use mainstay_remoting::{Frame, WireError, request, response};
 use mainstay_replica::{Seen, StoredMessage};
@@ -32,7 +32,7 @@ impl Drop for Unsent<'_> {
 
 pub(crate) async fn pop(api: &ClassicApi, request: &Request) -> Handled {
     let fields = &request.fields;
-    let topic = names::topic(api, request, fields.text("topic")?, Action::Subscribe).await?;
+    let topic = names::topic(api, request, fields.text("topic")?, UserAction::Subscribe).await?;
     let field = |name| fields.get(name).unwrap_or_default();
     let filter = pull::parse_filter(api, &expression(field("expType"), field("exp")))?;
     let _memory = filter.reserve(&api.service.budget, request.account.as_deref())?;

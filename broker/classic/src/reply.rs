@@ -3,7 +3,7 @@
 //! The replier copies the producer's client id from the request. Any user can claim that id, so with access control the
 //! broker appends the producer's user to it.
 
-use mainstay_messaging::{Action, FeatureLevel, Publish, Resource, UserName};
+use mainstay_messaging::{FeatureLevel, Publish, Resource, UserAction, UserName};
 use mainstay_proto::control::{Audience, ClientCall};
 use mainstay_remoting::message::property;
 use mainstay_remoting::{Frame, WireError, request, response};
@@ -41,7 +41,7 @@ pub(crate) async fn reply(api: &ClassicApi, request: &Request) -> Handled {
     let (names, long) = (SendFields::of(request), &SendFields::LONG);
     // The right does not depend on the topic that the sender names, because no reply is stored there.
     let topic = format!("{}{REPLY_TOPIC_SUFFIX}", api.service.config.cluster);
-    access::require(api, request, Action::Publish, Resource::Topic(&topic))?;
+    access::require(api, request, UserAction::Publish, Resource::Topic(&topic))?;
     // A frame that is too large would make the producer close its connection.
     MessageLimits::check_payload("the reply", request.body.len() + sent_properties(request).len())?;
     let address = property(sent_properties(request), REPLY_TO_CLIENT)

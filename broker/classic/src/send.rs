@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use mainstay_messaging::classic::{MAX_CLIENT_BYTES, log_offset};
 use mainstay_messaging::{
-    Action, Command, Encoding, MessageKind, Publish, PublishTarget, Recall, Resource, TopicName,
+    Command, Encoding, MessageKind, Publish, PublishTarget, Recall, Resource, TopicName, UserAction,
 };
 use mainstay_record::Timestamp;
 use mainstay_remoting::message::{
@@ -105,7 +105,8 @@ pub(crate) async fn send(api: &ClassicApi, request: &Request) -> Handled {
     // Consumers send to the retry topic of their group, which needs the right to subscribe.
     let is_retry = is_derived && TopicName::new(name).is_ok_and(|name| name.retry_group().is_some());
     let topic =
-        names::topic(api, request, name, if is_retry { Action::Subscribe } else { Action::Publish }).await?;
+        names::topic(api, request, name, if is_retry { UserAction::Subscribe } else { UserAction::Publish })
+            .await?;
     if !is_derived && api.service.topology.is_leaving() {
         return Err(reject(
             response::SERVICE_NOT_AVAILABLE,
@@ -203,7 +204,7 @@ fn send_response(
 }
 
 pub(crate) async fn recall(api: &ClassicApi, request: &Request) -> Handled {
-    let topic = names::topic(api, request, request.fields.text("topic")?, Action::Publish).await?.name;
+    let topic = names::topic(api, request, request.fields.text("topic")?, UserAction::Publish).await?.name;
     let handle = id_in_recall_handle(request.fields.text("recallHandle")?).and_then(|id| id.parse().ok());
     let handle = handle.ok_or_else(|| reject(response::ILLEGAL_OPERATION, "recallHandle is invalid"))?;
     let recall = Recall { topic, handle, by: request.ends.client.to_string() };

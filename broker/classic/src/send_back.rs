@@ -3,7 +3,7 @@
 //! Invariant: success is reported only when the copy is committed, because the consumer then moves its offset on.
 
 use mainstay_messaging::classic::{RETRY_TOPIC, Retry, TopicQueue, record_at};
-use mainstay_messaging::{Action, ConsumerGroup, GroupName, MessageKind, Publish, Resource, TopicName};
+use mainstay_messaging::{ConsumerGroup, GroupName, MessageKind, Publish, Resource, TopicName, UserAction};
 use mainstay_record::RecordId;
 use mainstay_remoting::message::OffsetId;
 use mainstay_remoting::response;
@@ -19,7 +19,7 @@ pub(crate) async fn send_back(api: &ClassicApi, request: &Request) -> Handled {
     names::permitted_topic(api, request, TopicName::retry_topic_of(&group.name).as_str()).await?;
     let offset = fields.required("offset")?;
     let (stored, _memory) =
-        message::load_named(api, request, record_at(offset), Action::Subscribe, Codecs::ALL).await?;
+        message::load_named(api, request, record_at(offset), UserAction::Subscribe, Codecs::ALL).await?;
     // After a forced promotion, the log may have another message in this place.
     let is_meant = |id| id == stored.publish.message_id || OffsetId::log_offset_in(id) == Some(offset);
     if !fields.get("originMsgId").is_none_or(is_meant) {
@@ -63,7 +63,7 @@ fn check_origin(api: &ClassicApi, request: &Request, group: &GroupName, message:
     let in_namespace = group.as_str().split_once('%').map(|(namespace, _)| format!("{namespace}%{claimed}"));
     let may_read = |topic: &String| {
         TopicName::new(topic).is_ok()
-            && access::require(api, request, Action::Subscribe, Resource::Topic(topic)).is_ok()
+            && access::require(api, request, UserAction::Subscribe, Resource::Topic(topic)).is_ok()
     };
     let origin = std::iter::once(claimed).chain(in_namespace).find(may_read);
     message.properties.extend(origin.map(|topic| (RETRY_TOPIC.to_owned(), topic)));

@@ -32,7 +32,7 @@ pub(crate) struct Outgoing {
 
 /// The client of a connection, as its requests have described it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Identity {
+pub(crate) struct ClientIdentity {
     pub(crate) client: String,
     /// The client as administrators see it.
     pub(crate) description: String,
@@ -50,7 +50,7 @@ pub(crate) struct Session {
     pub(crate) network: Network,
     pub(crate) connection: ConnectionHandle,
     pub(crate) peer: PeerInfo,
-    pub(crate) identity: Mutex<Identity>,
+    pub(crate) identity: Mutex<ClientIdentity>,
     outgoing: mpsc::UnboundedSender<Outgoing>,
     unsent: Arc<Semaphore>,
     next_opaque: AtomicI32,
@@ -118,7 +118,7 @@ impl Sessions {
         self.0.lock().remove(&ends);
     }
 
-    pub(crate) fn matching(&self, is_wanted: impl Fn(&Identity) -> bool) -> Vec<Arc<Session>> {
+    pub(crate) fn matching(&self, is_wanted: impl Fn(&ClientIdentity) -> bool) -> Vec<Arc<Session>> {
         self.0.lock().values().filter(|session| is_wanted(&session.identity.lock())).cloned().collect()
     }
 }
@@ -128,7 +128,7 @@ pub(crate) fn identify(
     api: &ClassicApi,
     session: &Arc<Session>,
     request: &Request,
-    change: impl FnOnce(&mut Identity),
+    change: impl FnOnce(&mut ClientIdentity),
 ) -> Result<(), Failure> {
     let mut identity = session.identity.lock().clone();
     change(&mut identity);
@@ -141,7 +141,7 @@ pub(crate) fn identify(
     };
     let memory =
         memory.ok_or_else(|| reject(response::SYSTEM_BUSY, "the broker's memory for clients is used up"))?;
-    *session.identity.lock() = Identity { _memory: Some(Arc::new(memory)), ..identity };
+    *session.identity.lock() = ClientIdentity { _memory: Some(Arc::new(memory)), ..identity };
     api.sessions.0.lock().insert(session.ends, Arc::clone(session));
     Ok(())
 }

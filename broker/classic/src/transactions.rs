@@ -1,7 +1,7 @@
 //! Transactions: a producer's decision about a half message, and the check if the decision does not come.
 
 use mainstay_messaging::classic::{QueuedMessage, log_offset, record_at};
-use mainstay_messaging::{Action, Decision, EndTransaction, QueueOffset, TopicName};
+use mainstay_messaging::{Decision, EndTransaction, QueueOffset, TopicName, UserAction};
 use mainstay_proto::control::{Audience, ClientCall};
 use mainstay_remoting::message::OffsetId;
 use mainstay_remoting::{Frame, request, response};
@@ -30,7 +30,7 @@ pub(crate) async fn end_transaction(api: &ClassicApi, request: &Request) -> Hand
     // The transaction may have ended already. A repeated decision then gets the answer of the first one.
     let record = api.service.transactions.current_record(record).await?;
     let StoredMessage { publish: message, first, stored_at } =
-        message::load_named(api, request, record, Action::Publish, Codecs::ALL).await?.0;
+        message::load_named(api, request, record, UserAction::Publish, Codecs::ALL).await?.0;
     // After a forced promotion, the log may have another half message in this place.
     let has_id = ["msgId", "transactionId"].iter().any(|name| fields.get(name) == Some(&message.message_id));
     if !has_id || message.property(PRODUCER_GROUP) != fields.get("producerGroup") {

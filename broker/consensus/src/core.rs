@@ -18,7 +18,7 @@ use crate::{
 
 /// Fixed at the start of the process.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct CoreConfig {
     pub node: NodeId,
     /// Must pass [`Timing::check`].
     pub timing: Timing,
@@ -31,7 +31,7 @@ pub struct Config {
 /// The consensus state machine of one member of one group.
 #[derive(Debug, Clone)]
 pub struct Core {
-    pub(crate) config: Config,
+    pub(crate) config: CoreConfig,
     pub(crate) hard: HardState,
     /// The highest epoch seen anywhere. Only a hint for choosing the next epoch; safety does not depend on it.
     pub(crate) highest: Epoch,
@@ -39,7 +39,7 @@ pub struct Core {
     pub(crate) integrity: LogIntegrity,
     pub(crate) memberships: MembershipHistory,
     pub(crate) commit: LogIndex,
-    pub(crate) state: State,
+    pub(crate) state: RoleState,
     pub(crate) follower: Option<FollowerState>,
     pub(crate) follower_lease: FollowerLease,
     /// When the follower's election timeout ends.
@@ -52,7 +52,7 @@ pub struct Core {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum State {
+pub(crate) enum RoleState {
     Follower,
     Candidate(Campaign),
     Leader(LeaderState),
@@ -75,7 +75,7 @@ pub(crate) struct Announced {
 impl Core {
     /// A member that has just started: a follower that does not know its leader. `hard` and `log` are what the disk
     /// holds.
-    pub fn new(config: Config, hard: HardState, log: LogSummary, now: Moment) -> Self {
+    pub fn new(config: CoreConfig, hard: HardState, log: LogSummary, now: Moment) -> Self {
         // Having a batch of an epoch in the log proves that this member accepted the epoch.
         let hard = HardState { voted_epoch: hard.voted_epoch.max(log.last.epoch) };
         // An empty log on a node that is not a member yet says nothing about what was committed, so its vote does not
@@ -111,7 +111,7 @@ impl Core {
             log: LogTable::new(log.base, log.last, log.epochs),
             integrity,
             commit: log.base.index,
-            state: State::Follower,
+            state: RoleState::Follower,
             follower: None,
             follower_lease: FollowerLease::after_restart(hard.voted_epoch, lease_until),
             election_at,
@@ -189,9 +189,9 @@ impl Core {
 
     fn tick(&mut self, now: Moment, out: &mut Vec<Action>) {
         match self.state {
-            State::Follower => self.follower_tick(now, out),
-            State::Candidate(_) => self.candidate_tick(now, out),
-            State::Leader(_) => self.leader_tick(now, out),
+            RoleState::Follower => self.follower_tick(now, out),
+            RoleState::Candidate(_) => self.candidate_tick(now, out),
+            RoleState::Leader(_) => self.leader_tick(now, out),
         }
     }
 
@@ -200,20 +200,20 @@ impl Core {
             return Ok(());
         }
         match self.state {
-            State::Leader(_) => {
+            RoleState::Leader(_) => {
                 self.advance_commit(out);
                 self.advance_transfer(now, out);
                 self.advance_change(now, out);
                 Ok(())
             }
-            State::Follower | State::Candidate(_) => self.follower_persisted(now, out),
+            RoleState::Follower | RoleState::Candidate(_) => self.follower_persisted(now, out),
         }
     }
 
     /// The id of the next batch to propose; `None` unless this node leads and accepts proposals.
     pub fn next_entry(&self) -> Option<EntryId> {
         match &self.state {
-            State::Leader(leader) if leader.transfer.is_none() => {
+            RoleState::Leader(leader) if leader.transfer.is_none() => {
                 Some(EntryId { epoch: leader.epoch, index: self.log.last().index.next() })
             }
             _ => None,
@@ -223,9 +223,9 @@ impl Core {
     /// When the next [`Event::Tick`] is due. Changes with every step.
     pub fn next_wakeup(&self) -> Moment {
         match &self.state {
-            State::Follower => self.election_at,
-            State::Candidate(campaign) => campaign.wakeup(&self.follower_lease, self.integrity.caught_up),
-            State::Leader(leader) => {
+            RoleState::Follower => self.election_at,
+            RoleState::Candidate(campaign) => campaign.wakeup(&self.follower_lease, self.integrity.caught_up),
+            RoleState::Leader(leader) => {
                 let lease_end = if self.announced.serving { self.lease_end(leader) } else { Moment::NEVER };
                 leader.wakeup().min(lease_end)
             }
@@ -285,24 +285,24 @@ impl Core {
 
     /// Stops leading or campaigning. The state about a followed leader stays.
     pub(crate) fn become_follower(&mut self, now: Moment) {
-        self.state = State::Follower;
+        self.state = RoleState::Follower;
         self.reset_election_timer(now);
     }
 
     pub(crate) fn role(&self) -> ElectionRole {
         match self.state {
-            State::Follower => ElectionRole::Follower,
-            State::Candidate(_) => ElectionRole::Candidate,
-            State::Leader(_) => ElectionRole::Leader,
+            RoleState::Follower => ElectionRole::Follower,
+            RoleState::Candidate(_) => ElectionRole::Candidate,
+            RoleState::Leader(_) => ElectionRole::Leader,
         }
     }
 
     /// The epoch this node leads, campaigns for or follows.
     pub(crate) fn epoch(&self) -> Epoch {
         match &self.state {
-            State::Leader(leader) => leader.epoch,
-            State::Candidate(campaign) if campaign.epoch == self.hard.voted_epoch => campaign.epoch,
-            State::Candidate(_) | State::Follower => {
+            RoleState::Leader(leader) => leader.epoch,
+            RoleState::Candidate(campaign) if campaign.epoch == self.hard.voted_epoch => campaign.epoch,
+            RoleState::Candidate(_) | RoleState::Follower => {
                 self.follower.as_ref().map_or(self.hard.voted_epoch, |follower| follower.epoch)
             }
         }
@@ -310,8 +310,10 @@ impl Core {
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
         match &self.state {
-            State::Leader(_) => Some(self.config.node),
-            State::Candidate(_) | State::Follower => self.follower.as_ref().and_then(FollowerState::leader),
+            RoleState::Leader(_) => Some(self.config.node),
+            RoleState::Candidate(_) | RoleState::Follower => {
+                self.follower.as_ref().and_then(FollowerState::leader)
+            }
         }
     }
 

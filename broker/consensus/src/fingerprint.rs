@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use mainstay_record::{Batch, EntryId, Epoch, NodeId};
 
-use crate::core::State;
+use crate::core::RoleState;
 use crate::election::lease::round_start;
 use crate::timing::{Jitter, reliable_part};
 use crate::{Append, Core, LogIntegrity, Membership, Message, Mode, Moment, Timing};
 
 /// Writes a fingerprint, and holds what it needs to know about the rest of the group.
-pub struct Fingerprint<'a> {
+pub struct Fingerprinter<'a> {
     now: Moment,
     lease: Duration,
     short_lease: Duration,
@@ -25,16 +25,16 @@ pub struct Fingerprint<'a> {
     deadlines: &'a mut Vec<Moment>,
 }
 
-impl std::fmt::Debug for Fingerprint<'_> {
+impl std::fmt::Debug for Fingerprinter<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Fingerprint")
+        f.debug_struct("Fingerprinter")
             .field("now", &self.now)
             .field("words", &self.words)
             .finish_non_exhaustive()
     }
 }
 
-impl<'a> Fingerprint<'a> {
+impl<'a> Fingerprinter<'a> {
     /// Appends to `words`, and appends to `deadlines` each later time at which the core's behaviour changes.
     /// `leader_clock` returns the current time on the clock of the leader of an epoch, or `None` if that epoch has no
     /// leader any more.
@@ -77,11 +77,11 @@ impl<'a> Fingerprint<'a> {
             Some(follower) => follower.add_to(self.word(1)),
         }
         match state {
-            State::Follower => {
+            RoleState::Follower => {
                 self.word(2).until(*election_at);
             }
-            State::Candidate(campaign) => campaign.add_to(self.word(3)),
-            State::Leader(leader) => leader.add_to(self.word(4)),
+            RoleState::Candidate(campaign) => campaign.add_to(self.word(3)),
+            RoleState::Leader(leader) => leader.add_to(self.word(4)),
         }
         self
     }

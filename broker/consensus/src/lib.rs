@@ -31,11 +31,11 @@ mod replication;
 mod timing;
 mod view;
 
-pub use crate::core::{Config, Core};
+pub use crate::core::{Core, CoreConfig};
 pub use data_loss::{LogIntegrity, LogIntegrityError};
 pub use error::StepError;
 pub use event::{Action, Event, Order};
-pub use fingerprint::Fingerprint;
+pub use fingerprint::Fingerprinter;
 pub use hard_state::{HardState, HardStateError};
 pub use mainstay_record::{Mode, Moment, TailFate};
 pub use membership::{Membership, MembershipError};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mainstay_record::{EntryId, Epoch, LogIndex, NodeId};
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::membership::voters::Voters;
 use crate::{LogIntegrity, Membership, Mode, Moment};
 
@@ -154,7 +154,7 @@ impl Core {
             quorum_reachable: self.quorum_reachable(now),
             lease_remaining: self.lease_remaining(now),
             transfer_target: self.transfer_target(),
-            handed_over: matches!(&self.state, State::Leader(leader) if leader.handed_over),
+            handed_over: matches!(&self.state, RoleState::Leader(leader) if leader.handed_over),
             membership: self.membership().clone(),
             members: self.member_views(now),
             change: self.change_view(),
@@ -173,23 +173,23 @@ impl Core {
 
     pub(crate) fn quorum_reachable(&self, now: Moment) -> bool {
         match &self.state {
-            State::Leader(leader) => self.write_quorum_heard(leader, now),
-            State::Follower | State::Candidate(_) => false,
+            RoleState::Leader(leader) => self.write_quorum_heard(leader, now),
+            RoleState::Follower | RoleState::Candidate(_) => false,
         }
     }
 
     fn lease_remaining(&self, now: Moment) -> Duration {
         match &self.state {
-            State::Leader(leader) => match self.lease_end(leader) {
+            RoleState::Leader(leader) => match self.lease_end(leader) {
                 Moment::NEVER => Duration::MAX,
                 end => end.since(now),
             },
-            State::Follower | State::Candidate(_) => Duration::ZERO,
+            RoleState::Follower | RoleState::Candidate(_) => Duration::ZERO,
         }
     }
 
     fn member_views(&self, now: Moment) -> Vec<MemberView> {
-        let State::Leader(leader) = &self.state else { return Vec::new() };
+        let RoleState::Leader(leader) = &self.state else { return Vec::new() };
         let kind = |id, leaves_at| match self.membership().contains(id) {
             true => MemberKind::Voter,
             false if leaves_at == Moment::NEVER => MemberKind::Learner,
@@ -215,7 +215,7 @@ impl Core {
     }
 
     fn change_view(&self) -> Option<ChangeView> {
-        let State::Leader(leader) = &self.state else { return None };
+        let RoleState::Leader(leader) = &self.state else { return None };
         let requested: &Voters = leader.change.as_ref()?;
         let new = |node: &NodeId| !self.membership().contains(*node);
         let learners = requested.members().iter().copied().filter(new).collect();

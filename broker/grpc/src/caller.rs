@@ -12,7 +12,7 @@ use mainstay_service::{hops_of, next_hop};
 use tonic::Request;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 
-use crate::auth::Session;
+use crate::auth::AuthSession;
 use crate::clients::ClientKey;
 use crate::rejection::{Checked, Rejection};
 
@@ -81,7 +81,7 @@ pub(crate) struct Caller {
     pub(crate) account: Option<Arc<Account>>,
     pub(crate) network: Network,
     /// The authenticated user, if this broker has checked the signature.
-    pub(crate) session: Option<Session>,
+    pub(crate) session: Option<AuthSession>,
 }
 
 impl Caller {
@@ -175,14 +175,14 @@ impl Caller {
 
     /// As [`Caller::client_id`], combined with the user.
     pub(crate) fn client(&self) -> Option<ClientKey<'_>> {
-        let user = self.session.as_ref().map(Session::user);
+        let user = self.session.as_ref().map(AuthSession::user);
         self.client_id().map(|id| ClientKey::new(user, id))
     }
 
     /// # Errors
     /// As [`Caller::require_client_id`].
     pub(crate) fn require_client(&self) -> Checked<ClientKey<'_>> {
-        let user = self.session.as_ref().map(Session::user);
+        let user = self.session.as_ref().map(AuthSession::user);
         self.require_client_id().map(|id| ClientKey::new(user, id))
     }
 

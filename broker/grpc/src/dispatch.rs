@@ -20,8 +20,8 @@ use tonic::metadata::MetadataMap;
 use tower::Service;
 
 use crate::caller::Origin;
-use crate::memory::{MemoryLimited, Payer, RequestKind, pay_for_response, try_reserve_call};
-use crate::transport::http2::{Answer, Placement};
+use crate::memory::{MemoryLimited, Payer, RequestShape, pay_for_response, try_reserve_call};
+use crate::transport::http2::{PendingResponse, Placement};
 use crate::transport::unary::RequestBody;
 use crate::transport::{http2, unary};
 use crate::{ClientService, GrpcApi, limited};
@@ -83,7 +83,7 @@ impl Dispatcher {
         })
     }
 
-    fn answer(&self, request: Request<Incoming>) -> Answer {
+    fn answer(&self, request: Request<Incoming>) -> PendingResponse {
         let payer = self.payer(&request);
         let mut request = request.map(RequestBody::new);
         let admit = |kind, message: &[u8]| match &payer {
@@ -92,19 +92,19 @@ impl Dispatcher {
         };
         if request.uri().path() == SEND
             && let Some((message, memory)) =
-                request.body_mut().try_message(|message| admit(RequestKind::Send, message))
+                request.body_mut().try_message(|message| admit(RequestShape::Send, message))
         {
             let (service, request) = (Arc::clone(&self.service), request.map(|_| message));
             directly(async move { service.send_message(decoded(request)?).await }, memory)
         } else if request.uri().path() == ACKNOWLEDGE
             && let Some((message, memory)) =
-                request.body_mut().try_message(|message| admit(RequestKind::Other, message))
+                request.body_mut().try_message(|message| admit(RequestShape::Other, message))
         {
             let (service, request) = (Arc::clone(&self.service), request.map(|_| message));
             directly(async move { service.ack_message(decoded(request)?).await }, memory)
         } else {
             // The generated server is always ready.
-            Answer {
+            PendingResponse {
                 response: MemoryLimited::new(self.generated.clone(), payer).call(request.map(Body::new)),
                 placement: Placement::OwnTask,
             }
@@ -121,11 +121,11 @@ fn decoded<M: Message + Default>(request: Request<Bytes>) -> tonic::Result<tonic
 fn directly<M: Message>(
     call: impl Future<Output = tonic::Result<tonic::Response<M>>> + Send + 'static,
     memory: Held,
-) -> Answer {
+) -> PendingResponse {
     let response = call.map(move |answer| {
         let response =
             answer.map_or_else(tonic::Status::into_http, |answer| unary::response(answer.get_ref()));
         Ok(pay_for_response(response, memory))
     });
-    Answer { response: Box::pin(response), placement: Placement::Connection }
+    PendingResponse { response: Box::pin(response), placement: Placement::Connection }
 }

@@ -202,7 +202,7 @@ mod tests {
     use mainstay_record::GroupId;
 
     use super::*;
-    use mainstay_node::config::Member;
+    use mainstay_node::config::MemberConfig;
 
     const PORTS: [u16; 3] = [8101, 8102, 8103];
     const JAVA: Asker = Asker { dialect: Dialect::Current, kind: ClientType::Unspecified };
@@ -284,7 +284,7 @@ mod tests {
     fn lanes_avoid_silent_members_if_they_can_and_always_have_one_that_answers() {
         let usable = |replicas: u32, silent: &[&str], asker: Asker| {
             let members =
-                (0..replicas).map(|number| Member { name: number.to_string(), address: String::new() });
+                (0..replicas).map(|number| MemberConfig { name: number.to_string(), address: String::new() });
             let group = BrokerGroup {
                 id: GroupId(0),
                 address: String::new(),

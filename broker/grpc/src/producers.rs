@@ -47,11 +47,11 @@ pub(crate) struct ProducerStreams {
 #[derive(Debug, Default)]
 struct OpenStreams {
     opened: u64,
-    by_client: BTreeMap<ClientKey<'static>, Client>,
+    by_client: BTreeMap<ClientKey<'static>, ProducerClient>,
 }
 
 #[derive(Debug, Default)]
-struct Client {
+struct ProducerClient {
     topics: BTreeSet<String>,
     streams: Vec<Stream>,
 }

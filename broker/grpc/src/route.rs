@@ -167,7 +167,7 @@ mod tests {
     use mainstay_proto::rocketmq::MessageType;
 
     use super::*;
-    use mainstay_node::config::{BrokerGroup, Listen, Member};
+    use mainstay_node::config::{BrokerGroup, Listen, MemberConfig};
 
     fn alone() -> Config {
         let local: SocketAddr = "127.0.0.1:8081".parse().unwrap();
@@ -183,7 +183,7 @@ mod tests {
             address: format!("orders-{id}.ns.svc:8081"),
             external_address: None,
             members: (0..3)
-                .map(|m| Member { name: format!("orders-{id}-{m}"), address: "h:8082".into() })
+                .map(|m| MemberConfig { name: format!("orders-{id}-{m}"), address: "h:8082".into() })
                 .collect(),
         };
         Config { cluster: "orders".to_owned(), groups: (0..groups).map(group).collect(), ..alone() }

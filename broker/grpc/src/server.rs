@@ -29,7 +29,7 @@ pub struct ClientService {
     origin: Origin,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ClientService {
     pub(crate) fn new(api: Arc<GrpcApi>, origin: Origin) -> Self {
@@ -43,20 +43,20 @@ impl MessagingService for ClientService {
     type PullMessageStream = PullStream;
     type TelemetryStream = TelemetryStream;
 
-    async fn query_route(&self, request: Request<QueryRouteRequest>) -> Answer<QueryRouteResponse> {
+    async fn query_route(&self, request: Request<QueryRouteRequest>) -> RpcResult<QueryRouteResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let route = call.run(|caller, request| route::query_route(&self.api, caller, request)).await;
         call.answer(route, |status| QueryRouteResponse { status: Some(status), message_queues: Vec::new() })
     }
 
-    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
+    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> RpcResult<HeartbeatResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let noted = call.run_now(|caller, request| heartbeat::heartbeat(&self.api, caller, request));
         let response = |status| HeartbeatResponse { status: Some(status) };
         call.answer(noted.map(|()| response(ok())), response)
     }
 
-    async fn send_message(&self, request: Request<SendMessageRequest>) -> Answer<SendMessageResponse> {
+    async fn send_message(&self, request: Request<SendMessageRequest>) -> RpcResult<SendMessageResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let sent = call.run(|caller, request| send::send(&self.api, caller, request)).await;
         let response = call.answer(sent, |status| send::rejected(&call.request, status))?;
@@ -69,20 +69,20 @@ impl MessagingService for ClientService {
     async fn query_assignment(
         &self,
         request: Request<QueryAssignmentRequest>,
-    ) -> Answer<QueryAssignmentResponse> {
+    ) -> RpcResult<QueryAssignmentResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let found = call.run(|caller, request| route::query_assignment(&self.api, caller, request)).await;
         call.answer(found, |status| QueryAssignmentResponse { status: Some(status), assignments: Vec::new() })
     }
 
-    async fn receive_message(&self, request: Request<ReceiveMessageRequest>) -> Answer<ReceiveStream> {
+    async fn receive_message(&self, request: Request<ReceiveMessageRequest>) -> RpcResult<ReceiveStream> {
         let call = open_call(&self.api, request, self.origin).await;
         let received = call.run(|caller, request| receive::receive(&self.api, caller, request)).await;
         let received = call.answer(received, |status| SizedStream::empty(receive::rejected(status)))?;
         Ok(received.into_inner().response())
     }
 
-    async fn ack_message(&self, request: Request<AckMessageRequest>) -> Answer<AckMessageResponse> {
+    async fn ack_message(&self, request: Request<AckMessageRequest>) -> RpcResult<AckMessageResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let acknowledged =
             call.run(|caller, request| acknowledge::acknowledge(&self.api, caller, request)).await;
@@ -92,7 +92,7 @@ impl MessagingService for ClientService {
     async fn change_invisible_duration(
         &self,
         request: Request<ChangeInvisibleDurationRequest>,
-    ) -> Answer<ChangeInvisibleDurationResponse> {
+    ) -> RpcResult<ChangeInvisibleDurationResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let changed = call
             .run(|caller, request| change_visibility::change_visibility(&self.api, caller, request))
@@ -108,7 +108,7 @@ impl MessagingService for ClientService {
         })
     }
 
-    async fn telemetry(&self, request: Request<Streaming<TelemetryCommand>>) -> Answer<TelemetryStream> {
+    async fn telemetry(&self, request: Request<Streaming<TelemetryCommand>>) -> RpcResult<TelemetryStream> {
         let known = self.api.service.access.until_users_known(Instant::now() + STREAM_OPEN_TIMEOUT).await;
         known.map_err(|rejection| Status::unavailable(rejection.to_string()))?;
         let opened = open_stream(&self.api, request, self.origin);
@@ -121,7 +121,7 @@ impl MessagingService for ClientService {
     async fn notify_client_termination(
         &self,
         request: Request<NotifyClientTerminationRequest>,
-    ) -> Answer<NotifyClientTerminationResponse> {
+    ) -> RpcResult<NotifyClientTerminationResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let noted = call.run_now(|caller, _| heartbeat::terminate(&self.api, caller));
         let response = |status| NotifyClientTerminationResponse { status: Some(status) };
@@ -131,7 +131,7 @@ impl MessagingService for ClientService {
     async fn forward_message_to_dead_letter_queue(
         &self,
         request: Request<ForwardMessageToDeadLetterQueueRequest>,
-    ) -> Answer<ForwardMessageToDeadLetterQueueResponse> {
+    ) -> RpcResult<ForwardMessageToDeadLetterQueueResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let moved = call
             .run(|caller, request| dead_letter::forward_to_dead_letter_queue(&self.api, caller, request))
@@ -143,7 +143,7 @@ impl MessagingService for ClientService {
     async fn end_transaction(
         &self,
         request: Request<EndTransactionRequest>,
-    ) -> Answer<EndTransactionResponse> {
+    ) -> RpcResult<EndTransactionResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let ended =
             call.run(|caller, request| end_transaction::end_transaction(&self.api, caller, request)).await;
@@ -151,7 +151,10 @@ impl MessagingService for ClientService {
         call.answer(ended.map(|()| response(ok())), response)
     }
 
-    async fn recall_message(&self, request: Request<RecallMessageRequest>) -> Answer<RecallMessageResponse> {
+    async fn recall_message(
+        &self,
+        request: Request<RecallMessageRequest>,
+    ) -> RpcResult<RecallMessageResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let recalled = call.run(|caller, request| recall::recall(&self.api, caller, request)).await;
         let recalled = recalled.map(|message_id| RecallMessageResponse { status: Some(ok()), message_id });
@@ -164,7 +167,7 @@ impl MessagingService for ClientService {
     async fn sync_lite_subscription(
         &self,
         request: Request<SyncLiteSubscriptionRequest>,
-    ) -> Answer<SyncLiteSubscriptionResponse> {
+    ) -> RpcResult<SyncLiteSubscriptionResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let rejection = Rejection::new(Code::Unsupported, "lite topics are not supported by this broker");
         call.answer(call.run_now(|_, _| Err(rejection)), |status| SyncLiteSubscriptionResponse {
@@ -172,28 +175,28 @@ impl MessagingService for ClientService {
         })
     }
 
-    async fn pull_message(&self, request: Request<PullMessageRequest>) -> Answer<Self::PullMessageStream> {
+    async fn pull_message(&self, request: Request<PullMessageRequest>) -> RpcResult<Self::PullMessageStream> {
         let call = open_call(&self.api, request, self.origin).await;
         let pulled = call.run(|caller, request| pull::pull(&self.api, caller, request)).await;
         let pulled = call.answer(pulled, |status| SizedStream::empty(pull::rejected(status)))?;
         Ok(pulled.into_inner().response())
     }
 
-    async fn update_offset(&self, request: Request<UpdateOffsetRequest>) -> Answer<UpdateOffsetResponse> {
+    async fn update_offset(&self, request: Request<UpdateOffsetRequest>) -> RpcResult<UpdateOffsetResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let updated = call.run(|caller, request| offsets::update_offset(&self.api, caller, request)).await;
         let response = |status| UpdateOffsetResponse { status: Some(status) };
         call.answer(updated.map(|()| response(ok())), response)
     }
 
-    async fn get_offset(&self, request: Request<GetOffsetRequest>) -> Answer<GetOffsetResponse> {
+    async fn get_offset(&self, request: Request<GetOffsetRequest>) -> RpcResult<GetOffsetResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let found = call.run(|caller, request| offsets::get_offset(&self.api, caller, request)).await;
         let found = found.map(|offset| GetOffsetResponse { status: Some(ok()), offset });
         call.answer(found, |status| GetOffsetResponse { status: Some(status), offset: 0 })
     }
 
-    async fn query_offset(&self, request: Request<QueryOffsetRequest>) -> Answer<QueryOffsetResponse> {
+    async fn query_offset(&self, request: Request<QueryOffsetRequest>) -> RpcResult<QueryOffsetResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let found = call.run(|caller, request| offsets::query_offset(&self.api, caller, request)).await;
         let found = found.map(|offset| QueryOffsetResponse { status: Some(ok()), offset });

@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 use tracing::{debug, warn};
 
 use crate::GrpcApi;
-use crate::auth::Session;
+use crate::auth::AuthSession;
 use crate::caller::Caller;
 use crate::clients::ClientKey;
 use crate::names::full_name;
@@ -42,7 +42,7 @@ impl OpenStream {
     fn new(
         api: Arc<GrpcApi>,
         client: ClientKey<'static>,
-        session: Option<Session>,
+        session: Option<AuthSession>,
         commands: Commands,
     ) -> Self {
         api.clients.stream_opened(&client, Instant::now());
@@ -80,7 +80,7 @@ pub(crate) fn telemetry(
 fn apply_settings(
     api: &GrpcApi,
     client: &ClientKey<'_>,
-    session: Option<&Session>,
+    session: Option<&AuthSession>,
     settings: Settings,
 ) -> Result<TelemetryCommand, Rejection> {
     if let Some(session) = session {
@@ -104,7 +104,7 @@ fn apply_settings(
 }
 
 /// Waits until the credentials of the stream are no longer valid. Never returns without authentication.
-async fn session_end(session: Option<&Session>) -> Rejection {
+async fn session_end(session: Option<&AuthSession>) -> Rejection {
     let Some(session) = session else { return std::future::pending().await };
     loop {
         tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
@@ -125,7 +125,7 @@ fn status_of(rejection: &Rejection) -> Status {
 /// broker stops.
 async fn serve_stream(
     open: OpenStream,
-    session: Option<Session>,
+    session: Option<AuthSession>,
     mut commands: Streaming<TelemetryCommand>,
     replies: Commands,
 ) {

@@ -70,7 +70,7 @@ pub use query::{Candidates, QueueProgress};
 pub use queues::deduplication::DEDUPLICATION_WINDOW_MS;
 pub use queues::tags::{MAX_TAG_BYTES, MAX_TAGS};
 pub use retention::copy_forward::KeptMessage;
-pub use retention::{RetainedSegment, Retention, trim_point};
+pub use retention::{RetainedSegment, RetentionPolicy, trim_point};
 pub use scheduled::half_messages::{FIRST_CHECK_MS, MAX_CHECKS, MAX_HALF_AGE_MS};
 pub use scheduled::transactions::HalfMessage;
 pub use snapshot::{FrozenState, Restore, RestoreError, SnapshotParts};
@@ -87,7 +87,7 @@ pub use types::pending_id::{PendingIdError, RecallHandle, TransactionId};
 pub use types::receipt_handle::{HandleError, ReceiptHandle};
 pub use types::{QueueId, QueueOffset, Revision};
 pub use users::{
-    Action, Actions, ChangeUser, CreateUser, DeleteUser, Grant, GrantError, MAX_GRANTS, MAX_SECRET_LEN,
-    MAX_USER_LEN, MIN_SECRET_LEN, Pattern, Resource, Rights, User, UserName, UserNameError, UserSecret,
-    UserSecretError,
+    ChangeUser, CreateUser, DeleteUser, Grant, GrantError, MAX_GRANTS, MAX_SECRET_LEN, MAX_USER_LEN,
+    MIN_SECRET_LEN, Pattern, Resource, Rights, User, UserAction, UserActions, UserName, UserNameError,
+    UserSecret, UserSecretError,
 };

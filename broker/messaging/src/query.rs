@@ -242,17 +242,17 @@ impl State {
         self.view(group, topic)?.subscription()?.next_due(now)
     }
 
-    fn view<'a>(&'a self, group: &str, topic: &str) -> Option<View<'a>> {
-        Some(View { group: self.groups.get(group)?, topic: self.topics.get(topic)? })
+    fn view<'a>(&'a self, group: &str, topic: &str) -> Option<SubscriptionView<'a>> {
+        Some(SubscriptionView { group: self.groups.get(group)?, topic: self.topics.get(topic)? })
     }
 }
 
-struct View<'a> {
+struct SubscriptionView<'a> {
     group: &'a GroupState,
     topic: &'a TopicState,
 }
 
-impl View<'_> {
+impl SubscriptionView<'_> {
     /// `None` before the first receive of the consumer group.
     fn subscription(&self) -> Option<&Subscription> {
         self.topic.subscriptions.get(&self.group.group.revision)

@@ -1,8 +1,8 @@
 //! The limits of the broker's ports. Each port has its own, so that a flood on one leaves the others alone. Together
 //! they leave files for the log.
 
+use mainstay_port::ConnectionLimits;
 use mainstay_port::HTTP_CONNECTIONS;
-use mainstay_port::Limits;
 use mainstay_port::Port;
 use rustix::process::Resource;
 use rustix::process::getrlimit;
@@ -24,14 +24,18 @@ pub struct PortLimits {
 
 impl PortLimits {
     /// No port gets more than `most`.
-    pub fn new(most: Limits) -> Self {
+    pub fn new(most: ConnectionLimits) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         let files = files.unwrap_or(usize::MAX);
-        let at_most = |connections: usize| Limits { connections: connections.min(most.connections), ..most };
+        let at_most =
+            |connections: usize| ConnectionLimits { connections: connections.min(most.connections), ..most };
         let internal = at_most(INTERNAL_CONNECTIONS.min(files / 8));
         Self {
             client: Port::new("client", at_most(files / 2)),
-            internal: Port::new("internal", Limits { first_bytes: INTERNAL_FIRST_BYTES, ..internal }),
+            internal: Port::new(
+                "internal",
+                ConnectionLimits { first_bytes: INTERNAL_FIRST_BYTES, ..internal },
+            ),
             http: Port::new("http", at_most(HTTP_CONNECTIONS.min(files / 16))),
         }
     }

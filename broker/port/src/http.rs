@@ -8,7 +8,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::{Port, Reason, Socket};
+use crate::{Port, PortRefusal, Socket};
 
 /// The connections that a port for probes and metrics needs at most.
 pub const HTTP_CONNECTIONS: usize = 128;
@@ -34,6 +34,6 @@ async fn answer(socket: Socket, router: Router) {
     if let Some(Err(error)) = visitor.closing().run_until_cancelled(serving).await
         && error.is_parse()
     {
-        visitor.report(Reason::Invalid);
+        visitor.report(PortRefusal::Invalid);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`Port`]: how many connections it takes, and who has to go at the limit.
 //! - [`Socket`]: how long a connection may take for its first request, and to read.
-//! - [`Reason`]: what is counted and logged.
+//! - [`PortRefusal`]: what is counted and logged.
 //! - [`serve_http`]: a port for probes and metrics.
 
 mod http;
@@ -11,6 +11,6 @@ mod refusals;
 mod socket;
 
 pub use self::http::{HTTP_CONNECTIONS, serve_http};
-pub use self::port::{Limits, Port, Visitor};
-pub use self::refusals::Reason;
+pub use self::port::{ConnectionLimits, Port, Visitor};
+pub use self::refusals::PortRefusal;
 pub use self::socket::Socket;

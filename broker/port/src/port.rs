@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::refusals::Refusals;
-use crate::{Reason, Socket};
+use crate::{PortRefusal, Socket};
 
 /// Pause after `accept` has failed, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct ConnectionLimits {
     pub connections: usize,
     /// Time for the handshakes and the first request together, and for a peer to read anything of what waits for it.
     pub patience: Duration,
@@ -32,7 +32,7 @@ pub struct Limits {
     pub first_bytes: u64,
 }
 
-impl Limits {
+impl ConnectionLimits {
     pub const fn of(connections: usize) -> Self {
         Self { connections, patience: Duration::from_secs(30), first_bytes: u64::MAX }
     }
@@ -40,12 +40,12 @@ impl Limits {
 
 /// The connections of one or more listeners. Clones share them.
 #[derive(Debug, Clone)]
-pub struct Port(Arc<Shared>);
+pub struct Port(Arc<SharedPort>);
 
 #[derive(Debug)]
-struct Shared {
+struct SharedPort {
     name: &'static str,
-    limits: Limits,
+    limits: ConnectionLimits,
     table: Mutex<Table>,
     refusals: Refusals,
 }
@@ -84,15 +84,15 @@ impl Table {
 
 impl Port {
     /// `name` is for logs and metrics.
-    pub fn new(name: &'static str, limits: Limits) -> Self {
-        Self(Arc::new(Shared { name, limits, table: Mutex::default(), refusals: Refusals::default() }))
+    pub fn new(name: &'static str, limits: ConnectionLimits) -> Self {
+        Self(Arc::new(SharedPort { name, limits, table: Mutex::default(), refusals: Refusals::default() }))
     }
 
     pub fn name(&self) -> &'static str {
         self.0.name
     }
 
-    pub fn limits(&self) -> Limits {
+    pub fn limits(&self) -> ConnectionLimits {
         self.0.limits
     }
 
@@ -101,7 +101,7 @@ impl Port {
         self.0.table.lock().open
     }
 
-    pub fn refusals(&self, reason: Reason) -> u64 {
+    pub fn refusals(&self, reason: PortRefusal) -> u64 {
         self.0.refusals.total(reason)
     }
 
@@ -128,16 +128,16 @@ impl Port {
     }
 
     fn admit(&self, peer: SocketAddr) -> Option<Visitor> {
-        let Shared { name, limits, table, refusals } = &*self.0;
+        let SharedPort { name, limits, table, refusals } = &*self.0;
         let mut table = table.lock();
         if table.open - table.leaving >= limits.connections {
             // Connections that are leaving still have their files.
             let may_displace = table.leaving <= limits.connections.div_ceil(4);
             let Some(displaced) = may_displace.then(|| table.displace()).flatten() else {
-                refusals.add(name, peer, Reason::Full);
+                refusals.add(name, peer, PortRefusal::Full);
                 return None;
             };
-            refusals.add(name, displaced, Reason::Displaced);
+            refusals.add(name, displaced, PortRefusal::Displaced);
         }
         let (number, closing) = (table.next, CancellationToken::new());
         table.next += 1;
@@ -168,7 +168,7 @@ struct Visit {
     has_spoken: AtomicBool,
     /// Changes only under the lock of the table.
     is_trusted: AtomicBool,
-    /// The task that has read [`Limits::first_bytes`].
+    /// The task that has read [`ConnectionLimits::first_bytes`].
     reader: AtomicWaker,
 }
 
@@ -201,13 +201,13 @@ impl Visitor {
     }
 
     /// Counts and logs a refusal.
-    pub fn report(&self, reason: Reason) {
+    pub fn report(&self, reason: PortRefusal) {
         let port = &self.0.port.0;
         port.refusals.add(port.name, self.0.peer, reason);
     }
 
     /// Closes the connection, and reports that unless it is closing already.
-    pub fn turn_away(&self, reason: Reason) {
+    pub fn turn_away(&self, reason: PortRefusal) {
         if !self.0.closing.is_cancelled() {
             self.report(reason);
             self.0.closing.cancel();
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_only_itself_and_trusted_connections_stay() {
-        let port = Port::new("test", Limits::of(4));
+        let port = Port::new("test", ConnectionLimits::of(4));
         let admit = |host: u8| port.admit(SocketAddr::from(([10, 0, 0, host], 1)));
         let [trusted, probe, mut older, mut newer] = [1, 2, 1, 1].map(|host| admit(host).unwrap());
         trusted.trust();
@@ -254,7 +254,10 @@ mod tests {
             visitor.trust();
         }
         assert!(admit(3).is_none());
-        assert_eq!((port.open(), port.refusals(Reason::Displaced), port.refusals(Reason::Full)), (4, 10, 1));
+        assert_eq!(
+            (port.open(), port.refusals(PortRefusal::Displaced), port.refusals(PortRefusal::Full)),
+            (4, 10, 1)
+        );
         trusted.leave();
         assert!(admit(3).is_some());
     }

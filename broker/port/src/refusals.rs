@@ -11,7 +11,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a connection was closed, or a request refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum PortRefusal {
     /// The port had no room for a new connection.
     Full,
     /// A stranger made room for a new connection.
@@ -26,7 +26,7 @@ pub enum Reason {
     NoMemory,
 }
 
-impl Reason {
+impl PortRefusal {
     pub const ALL: [Self; 6] =
         [Self::Full, Self::Displaced, Self::SlowRequest, Self::SlowReader, Self::Invalid, Self::NoMemory];
 
@@ -44,7 +44,7 @@ impl Reason {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Refusals([Mutex<Tally>; Reason::ALL.len()]);
+pub(crate) struct Refusals([Mutex<Tally>; PortRefusal::ALL.len()]);
 
 #[derive(Debug, Default)]
 struct Tally {
@@ -65,7 +65,7 @@ impl Tally {
 }
 
 impl Refusals {
-    pub(crate) fn add(&self, port: &str, peer: SocketAddr, reason: Reason) {
+    pub(crate) fn add(&self, port: &str, peer: SocketAddr, reason: PortRefusal) {
         let is_logged = self.0[reason as usize].lock().add(Instant::now());
         if is_logged {
             let total = self.total(reason);
@@ -73,7 +73,7 @@ impl Refusals {
         }
     }
 
-    pub(crate) fn total(&self, reason: Reason) -> u64 {
+    pub(crate) fn total(&self, reason: PortRefusal) -> u64 {
         self.0[reason as usize].lock().total
     }
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::{Limits, Reason, Visitor};
+use crate::{ConnectionLimits, PortRefusal, Visitor};
 
 /// A connection within the limits of its port. One task must do both the reading and the writing.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct Socket {
     visitor: Visitor,
     patience: Duration,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// What is left of [`Limits::first_bytes`].
+    /// What is left of [`ConnectionLimits::first_bytes`].
     first_bytes: u64,
     first_request: Pin<Box<Sleep>>,
     /// Runs while `is_blocked`.
@@ -30,7 +30,7 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, visitor: Visitor, limits: Limits) -> Self {
+    pub(crate) fn new(stream: TcpStream, visitor: Visitor, limits: ConnectionLimits) -> Self {
         Self {
             stream,
             patience: limits.patience,
@@ -62,7 +62,7 @@ impl Socket {
             biased;
             () = &mut self.closed => Err(io::ErrorKind::ConnectionAborted.into()),
             count = self.stream.peek(&mut first) => count,
-            () = &mut self.first_request => Err(give_up(&self.visitor, Reason::SlowRequest)),
+            () = &mut self.first_request => Err(give_up(&self.visitor, PortRefusal::SlowRequest)),
         }?;
         Ok((count > 0).then_some(first[0]))
     }
@@ -88,11 +88,11 @@ impl Socket {
             self.next_write.as_mut().reset(Instant::now() + self.patience);
         }
         ready!(self.next_write.as_mut().poll(context));
-        Poll::Ready(Err(give_up(&self.visitor, Reason::SlowReader)))
+        Poll::Ready(Err(give_up(&self.visitor, PortRefusal::SlowReader)))
     }
 }
 
-fn give_up(visitor: &Visitor, reason: Reason) -> io::Error {
+fn give_up(visitor: &Visitor, reason: PortRefusal) -> io::Error {
     visitor.turn_away(reason);
     io::ErrorKind::ConnectionAborted.into()
 }
@@ -126,7 +126,7 @@ impl AsyncRead for Socket {
             }
         }
         ready!(this.first_request.as_mut().poll(context));
-        Poll::Ready(Err(give_up(&this.visitor, Reason::SlowRequest)))
+        Poll::Ready(Err(give_up(&this.visitor, PortRefusal::SlowRequest)))
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_millis(20);
 
-    async fn connect(limits: Limits) -> (Port, Socket, TcpStream) {
+    async fn connect(limits: ConnectionLimits) -> (Port, Socket, TcpStream) {
         let (port, listener) = (Port::new("test", limits), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let socket = port.accept(&listener).await;
@@ -180,13 +180,14 @@ mod tests {
 
     #[tokio::test]
     async fn after_its_first_request_a_peer_may_be_idle_but_has_to_read() {
-        let (port, mut socket, _peer) = connect(Limits { patience: PATIENCE, ..Limits::of(1) }).await;
+        let (port, mut socket, _peer) =
+            connect(ConnectionLimits { patience: PATIENCE, ..ConnectionLimits::of(1) }).await;
         socket.visitor().trust();
         assert!(tokio::time::timeout(2 * PATIENCE, socket.read_u8()).await.is_err());
         let bytes = vec![0; 1 << 20];
         while socket.write_all(&bytes).await.is_ok() {}
         drop(socket);
-        assert_eq!(Reason::ALL.map(|reason| port.refusals(reason)), [0, 0, 0, 1, 0, 0]);
+        assert_eq!(PortRefusal::ALL.map(|reason| port.refusals(reason)), [0, 0, 0, 1, 0, 0]);
         assert_eq!(port.open(), 0);
     }
 
@@ -194,7 +195,7 @@ mod tests {
     async fn only_the_first_bytes_of_a_stranger_are_read() {
         let patience = Duration::from_secs(3600);
         let (_port, mut socket, mut peer) =
-            connect(Limits { first_bytes: 1, patience, connections: 1 }).await;
+            connect(ConnectionLimits { first_bytes: 1, patience, connections: 1 }).await;
         peer.write_all(b"ab").await.unwrap();
         assert_eq!(socket.read(&mut [0; 2]).await.unwrap(), 1);
         assert!(socket.read_u8().now_or_never().is_none());

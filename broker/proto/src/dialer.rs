@@ -46,12 +46,12 @@ impl Refused {
 }
 
 /// An open connection, with or without TLS.
-pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+pub trait DialedSocket: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> DialedSocket for T {}
 
 impl Dialer {
-    async fn dial(&self, address: &str) -> Result<Box<dyn Socket>, tower::BoxError> {
+    async fn dial(&self, address: &str) -> Result<Box<dyn DialedSocket>, tower::BoxError> {
         let stream = connect(address).await?;
         let Some(certificate) = self.certificate.get() else { return Ok(Box::new(stream)) };
         match certificate.connect(stream).await {
@@ -70,7 +70,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 impl tower::Service<Uri> for Dialer {
-    type Response = TokioIo<Box<dyn Socket>>;
+    type Response = TokioIo<Box<dyn DialedSocket>>;
     type Error = tower::BoxError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 

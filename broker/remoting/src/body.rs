@@ -41,7 +41,7 @@ pub struct Consumer {
     pub consume_from_where: String,
     #[serde(deserialize_with = "text")]
     message_model: String,
-    pub subscription_data_set: Option<Vec<Subscription>>,
+    pub subscription_data_set: Option<Vec<SubscriptionData>>,
 }
 
 impl Consumer {
@@ -52,7 +52,7 @@ impl Consumer {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Subscription {
+pub struct SubscriptionData {
     pub topic: String,
     #[serde(deserialize_with = "text")]
     pub sub_string: String,
@@ -67,7 +67,7 @@ pub struct Subscription {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CheckSubscription {
-    pub subscription_data: Subscription,
+    pub subscription_data: SubscriptionData,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

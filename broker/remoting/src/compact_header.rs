@@ -3,11 +3,11 @@
 use bytes::{BufMut, Bytes};
 
 use crate::fields::MAX_FIELDS;
-use crate::reader::Reader;
+use crate::reader::WireReader;
 use crate::{Fields, Frame, FrameKind, HeaderFormat, Language, WireError};
 
 pub(crate) fn decode(header: &[u8]) -> Result<Frame, WireError> {
-    let mut input = Reader(header);
+    let mut input = WireReader(header);
     Ok(Frame {
         format: HeaderFormat::Compact,
         code: i16::from_be_bytes(input.array("code")?).into(),
@@ -16,12 +16,12 @@ pub(crate) fn decode(header: &[u8]) -> Result<Frame, WireError> {
         opaque: input.i32("opaque")?,
         kind: FrameKind::of_flag(input.i32("flag")?),
         remark: input.text::<4>("remark")?.to_owned(),
-        fields: fields(Reader(input.counted::<4>("extFields")?))?,
+        fields: fields(WireReader(input.counted::<4>("extFields")?))?,
         body: Bytes::new(),
     })
 }
 
-fn fields(mut input: Reader<'_>) -> Result<Fields, WireError> {
+fn fields(mut input: WireReader<'_>) -> Result<Fields, WireError> {
     let mut fields = Fields::with_capacity(input.0.len());
     while !input.0.is_empty() {
         fields.push(input.text::<2>("name in extFields")?, input.text::<4>("value in extFields")?);

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use bytes::{BufMut, Bytes};
 
-use crate::reader::Reader;
+use crate::reader::WireReader;
 use crate::{Fields, WireError, compact_header, json_header};
 
 /// Java clients close a connection after a longer frame.
@@ -121,7 +121,7 @@ impl Frame {
     /// # Errors
     /// When a length or the header is invalid.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
-        let mut input = Reader(Reader(bytes).counted::<4>("frame")?);
+        let mut input = WireReader(WireReader(bytes).counted::<4>("frame")?);
         let ([format], header) = (input.array("serialize type")?, input.counted::<3>("header")?);
         let frame = match format {
             0 => json_header::decode(header)?,

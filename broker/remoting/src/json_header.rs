@@ -12,7 +12,7 @@ use crate::{Fields, Frame, FrameKind, HeaderFormat, Language, WireError};
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Header<'a> {
+struct JsonHeader<'a> {
     code: i32,
     #[serde(skip_serializing_if = "Option::is_none")]
     ext_fields: Option<Cow<'a, Fields>>,
@@ -30,7 +30,8 @@ struct Header<'a> {
 
 pub(crate) fn decode(header: &[u8]) -> Result<Frame, WireError> {
     let text = std::str::from_utf8(header).map_err(|_| WireError::Invalid("UTF-8 of the header"))?;
-    let header: Header<'_> = serde_json::from_str(text).map_err(|error| WireError::json("header", &error))?;
+    let header: JsonHeader<'_> =
+        serde_json::from_str(text).map_err(|error| WireError::json("header", &error))?;
     Ok(Frame {
         format: HeaderFormat::Json,
         kind: FrameKind::of_flag(header.flag),
@@ -45,7 +46,7 @@ pub(crate) fn decode(header: &[u8]) -> Result<Frame, WireError> {
 }
 
 pub(crate) fn encode(frame: &Frame, out: &mut Vec<u8>) {
-    let header = Header {
+    let header = JsonHeader {
         code: frame.code,
         ext_fields: (frame.fields.iter().len() > 0).then_some(Cow::Borrowed(&frame.fields)),
         flag: frame.kind as i32,

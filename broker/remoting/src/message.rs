@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes};
 use crc_fast::CrcAlgorithm;
 
 use crate::WireError;
-use crate::reader::Reader;
+use crate::reader::WireReader;
 
 const MAGIC: u32 = 0xDAA3_20A7;
 const BORN_HOST_V6: i32 = 16;
@@ -52,7 +52,7 @@ pub struct SentMessage<'a> {
 /// # Errors
 /// When a message is incomplete, or there are too many.
 pub fn decode_batch(batch: &Bytes) -> Result<Vec<SentMessage<'_>>, WireError> {
-    let (mut input, mut messages) = (Reader(batch), Vec::new());
+    let (mut input, mut messages) = (WireReader(batch), Vec::new());
     while !input.0.is_empty() {
         input.array::<12>("size, magic and checksum in the batch")?;
         messages.push(SentMessage {
@@ -122,11 +122,11 @@ impl<'a> DeliveredMessage<'a> {
     /// # Errors
     /// When a message is incomplete.
     pub fn decode_all(body: &'a [u8]) -> Result<Vec<Self>, WireError> {
-        let mut input = Reader(body);
+        let mut input = WireReader(body);
         std::iter::from_fn(|| (!input.0.is_empty()).then(|| Self::decode(&mut input))).collect()
     }
 
-    fn decode(input: &mut Reader<'a>) -> Result<Self, WireError> {
+    fn decode(input: &mut WireReader<'a>) -> Result<Self, WireError> {
         input.array::<12>("size, magic and checksum")?;
         let (queue, flag) = (input.i32("queue")? as u32, input.i32("flag")?);
         let (queue_offset, log_offset) = (input.u64("queue offset")?, input.u64("commit log offset")?);
@@ -157,7 +157,7 @@ fn put_host(host: SocketAddr, out: &mut Vec<u8>) {
     out.put_u32(host.port().into());
 }
 
-fn host(input: &mut Reader<'_>, v6_bit: i32) -> Result<SocketAddr, WireError> {
+fn host(input: &mut WireReader<'_>, v6_bit: i32) -> Result<SocketAddr, WireError> {
     let ip = if v6_bit == 0 { input.array::<4>("host")?.into() } else { input.array::<16>("host")?.into() };
     Ok(SocketAddr::new(ip, input.i32("port")? as u16))
 }

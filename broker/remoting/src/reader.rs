@@ -26,9 +26,9 @@ impl WireError {
     }
 }
 
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub(crate) struct WireReader<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> WireReader<'a> {
     pub(crate) fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], WireError> {
         let (bytes, rest) = self.0.split_first_chunk().ok_or(WireError::Truncated(field))?;
         self.0 = rest;

@@ -25,7 +25,7 @@ pub struct Inputs(mpsc::UnboundedSender<Input>);
 /// The replica has ended.
 #[derive(Debug, thiserror::Error)]
 #[error("the replica has ended")]
-pub struct Ended;
+pub struct ReplicaEnded;
 
 impl Inputs {
     pub fn new() -> (Self, mpsc::UnboundedReceiver<Input>) {
@@ -35,8 +35,8 @@ impl Inputs {
 
     /// # Errors
     /// When the replica has ended.
-    pub fn send(&self, input: Input) -> Result<(), Ended> {
-        self.0.send(input).map_err(|_| Ended)
+    pub fn send(&self, input: Input) -> Result<(), ReplicaEnded> {
+        self.0.send(input).map_err(|_| ReplicaEnded)
     }
 
     /// Reports a batch that cannot be read, because another replica may have an intact copy. A batch before the start

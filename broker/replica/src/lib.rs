@@ -47,7 +47,7 @@ pub use host::{
     stays_in_flight,
 };
 pub use input::{
-    Ended, Input, Inputs, OrderError, Poll, Proposal, Seen, StateQuery, Undelivered, batch_bytes,
+    Input, Inputs, OrderError, Poll, Proposal, ReplicaEnded, Seen, StateQuery, Undelivered, batch_bytes,
     order_deadline,
 };
 pub use metadata_sync::{MetadataSync, SyncEvent, SyncStep, WatchVerdict};
@@ -65,7 +65,7 @@ pub use snapshot_transfer::{
 pub use startup::{JoiningReplica, StartError, open};
 pub use stored_message::{StoredMessage, detach_body, read_message, read_messages};
 pub use transaction_checks::{CheckEvent, CheckStep, Question, TransactionChecker};
-pub use view::{GroupView, Leader, Status};
+pub use view::{GroupView, KnownLeader, Status};
 
 /// Most bytes of records in one batch. The commands of one proposal always share a batch.
 pub const MAX_BATCH_RECORD_BYTES: usize = 32 << 20;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use mainstay_consensus::{Event, MemberView};
-use mainstay_messaging::{Command, FeatureLevel, RetainedSegment, Retention, Trim, trim_point};
+use mainstay_messaging::{Command, FeatureLevel, RetainedSegment, RetentionPolicy, Trim, trim_point};
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Epoch, LogIndex, NodeId};
 use mainstay_storage::{LogBase, Space};
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The retention policy, and when it is next applied.
 #[derive(Debug, Default)]
 pub(super) struct LogRetention {
-    policy: Retention,
+    policy: RetentionPolicy,
     next_run: Option<Instant>,
     /// The last applied batch, if this replica can free disk space only after another record.
     stuck_at: Option<LogIndex>,
@@ -33,7 +33,7 @@ pub(super) struct LogRetention {
 }
 
 impl LogRetention {
-    pub(super) fn new(policy: Retention, now: Instant) -> Self {
+    pub(super) fn new(policy: RetentionPolicy, now: Instant) -> Self {
         Self { policy, next_run: Some(now), ..Self::default() }
     }
 
@@ -98,8 +98,8 @@ impl Replica {
         let (time_of_day, stamp) = (self.earliest_time_of_day(), self.stamp());
         let segments: Vec<_> =
             self.log.segments().iter().map(|info| segment(info).by_time_of_day(time_of_day, stamp)).collect();
-        let by_age = Retention { max_bytes: None, ..*policy };
-        let by_size = Retention { max_age_ms: None, ..*policy };
+        let by_age = RetentionPolicy { max_bytes: None, ..*policy };
+        let by_size = RetentionPolicy { max_age_ms: None, ..*policy };
         let knows_copies = self.state.features() >= FeatureLevel::COPIES;
         // At older feature levels, messages cannot be copied forward, so an unconsumed message keeps all later ones.
         let ignores_consumers = knows_copies || planted(Fault::TrimUnconsumed);

@@ -23,12 +23,12 @@ pub(super) struct Marks {
 }
 
 /// Others may read the marks, but only the methods here move them.
-pub(super) struct Progress {
+pub(super) struct LogProgress {
     flushes_async: bool,
     at: Marks,
 }
 
-impl Progress {
+impl LogProgress {
     pub(super) fn new(flush: Flush) -> Self {
         Self { flushes_async: flush != Flush::Sync, at: Marks::default() }
     }

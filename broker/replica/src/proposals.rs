@@ -15,7 +15,7 @@ use super::MAX_BATCH_RECORD_BYTES;
 use super::error::ProposeError;
 use super::input::Proposal;
 use super::polls::WaitingPoll;
-use super::progress::Progress;
+use super::progress::LogProgress;
 
 /// No further proposal joins a batch that has reached this size. A batch of this size is still in the processor's cache
 /// when the log writes it.
@@ -268,7 +268,7 @@ impl Proposals {
     }
 
     /// Refuses proposals that have timed out. Returns the receives among them that never came into a batch.
-    pub(crate) fn expire(&mut self, now: Instant, progress: &Progress, view: &View) -> Vec<Receive> {
+    pub(crate) fn expire(&mut self, now: Instant, progress: &LogProgress, view: &View) -> Vec<Receive> {
         let timeouts = self.timeouts;
         for pending in self.pending.iter_mut().filter(|pending| pending.check_at <= now) {
             // Timeout and error depend on what the batch is waiting for.

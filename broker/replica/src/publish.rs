@@ -1,6 +1,7 @@
 //! Publishes the replica's view of its group whenever it changes, answers status requests, and fences the replica.
 //!
-//! [`Publisher`] owns the sending ends of everything that a [`ReadHandle`] watches, before and after the replica joins.
+//! [`ViewPublisher`] owns the sending ends of everything that a [`ReadHandle`] watches, before and after the replica
+//! joins.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,9 +17,9 @@ use tracing::{debug, info};
 
 use super::error::ProposeError;
 use super::host::JoinStatus;
-use super::replica::{Identity, Replica};
+use super::replica::{Replica, ReplicaIdentity};
 use super::tenure::Tenure;
-use super::view::{GroupView, Leader, Status};
+use super::view::{GroupView, KnownLeader, Status};
 
 /// The parts of a replica that others may read while it runs.
 #[derive(Debug, Clone)]
@@ -35,7 +36,7 @@ pub struct ReadHandle {
     pub snapshots: SnapshotStore,
 }
 
-pub(super) struct Publisher {
+pub(super) struct ViewPublisher {
     view: watch::Sender<GroupView>,
     applied: watch::Sender<LogIndex>,
     metadata: Arc<ArcSwap<Metadata>>,
@@ -43,8 +44,8 @@ pub(super) struct Publisher {
     fatal: watch::Sender<Option<Arc<str>>>,
 }
 
-impl Publisher {
-    pub(super) fn new(identity: Identity, membership: Option<Membership>, state: &State) -> Self {
+impl ViewPublisher {
+    pub(super) fn new(identity: ReplicaIdentity, membership: Option<Membership>, state: &State) -> Self {
         let view = GroupView {
             group: identity.group,
             node: identity.node,
@@ -179,7 +180,7 @@ impl Replica {
                 (None, ElectionRole::Candidate) => Role::Candidate,
             },
             epoch: self.view().epoch,
-            leader: self.view().leader.map(|node| Leader { node, member: self.host.peers.member(node) }),
+            leader: self.view().leader.map(|node| KnownLeader { node, member: self.host.peers.member(node) }),
             caught_up: self.tenure.is_caught_up(),
             serving: self.serves() && !self.is_fenced(),
             writable: self.view().quorum_reachable && !self.is_fenced(),

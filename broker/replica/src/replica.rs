@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstay_consensus::{Config as CoreConfig, Core, Event, LogSummary, Membership, StepError, View};
+use mainstay_consensus::{Core, CoreConfig, Event, LogSummary, Membership, StepError, View};
 use mainstay_messaging::{Filter, LogClock, State};
 use mainstay_record::{BatchKind, GroupId, LogIndex, NodeId};
 use mainstay_storage::{DataFolder, Log};
@@ -21,9 +21,9 @@ use super::input::{Input, Inputs};
 use super::leadership_transfer::Handover;
 use super::log_retention::LogRetention;
 use super::polls::{Polls, PropertyFilter, StateBacklog};
-use super::progress::Progress;
+use super::progress::LogProgress;
 use super::proposals::Proposals;
-use super::publish::Publisher;
+use super::publish::ViewPublisher;
 use super::snapshot_transfer::Transfers;
 use super::snapshots::Snapshots;
 use super::startup::JoiningReplica;
@@ -44,7 +44,7 @@ const MAX_INFLIGHT_BATCHES: u64 = 256;
 
 /// The identity of this replica.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Identity {
+pub(super) struct ReplicaIdentity {
     pub(super) group: GroupId,
     /// The number of broker groups that the cluster was created with.
     pub(super) groups: u32,
@@ -53,7 +53,7 @@ pub(super) struct Identity {
 
 /// A running member of a broker group. Create one with [`JoiningReplica::join`].
 pub struct Replica {
-    pub(super) identity: Identity,
+    pub(super) identity: ReplicaIdentity,
     pub(super) host: Host,
     pub(super) inputs: Inputs,
     pub(super) consensus: Consensus,
@@ -61,7 +61,7 @@ pub struct Replica {
     pub(super) log_clock: LogClock,
     pub(super) files: StateFiles,
     pub(super) state: State,
-    pub(super) progress: Progress,
+    pub(super) progress: LogProgress,
     pub(super) tenure: Tenure,
     pub(super) handover: Handover,
     pub(super) proposals: Proposals,
@@ -72,7 +72,7 @@ pub struct Replica {
     pub(super) copies: CopySchedule,
     pub(super) space: DiskSpace,
     pub(super) memory: StateMemory,
-    pub(super) publisher: Publisher,
+    pub(super) publisher: ViewPublisher,
 }
 
 impl JoiningReplica {
@@ -94,7 +94,7 @@ impl JoiningReplica {
         let (instant, now, wall) = (host.clock.instant(), host.clock.now(), host.clock.wall());
         let consensus = Consensus::new(Core::new(core, disk.hard_state, summary, now), now);
         publisher.set_membership(&consensus.view().membership);
-        let mut progress = Progress::new(settings.flush);
+        let mut progress = LogProgress::new(settings.flush);
         progress.log_replaced(disk.recovered.last.index, disk.recovered.end);
         progress.state_replaced(disk.loaded.applied.index, disk.loaded.end);
         let files = [disk.hard_state_file, disk.integrity_file, disk.membership_file, disk.forced_file];

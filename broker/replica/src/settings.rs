@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_consensus::{Mode, Timing};
-use mainstay_messaging::Retention;
+use mainstay_messaging::RetentionPolicy;
 use mainstay_record::GroupId;
 use mainstay_storage::{FileSystem, Flush, Log, LogEvent, LogOptions, OpenError, Recovered};
 
@@ -42,6 +42,6 @@ pub struct Settings {
     pub state_limit: u64,
     /// The least bytes of applied log between two snapshots.
     pub snapshot_every: u64,
-    pub retention: Retention,
+    pub retention: RetentionPolicy,
     pub open_log: OpenLog,
 }

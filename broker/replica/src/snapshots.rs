@@ -15,7 +15,7 @@ use mainstay_storage::{LogBase, Recovered, Snapshot, SnapshotError, SnapshotStor
 use tracing::{info, warn};
 
 use super::input::Input;
-use super::replica::{Identity, Replica};
+use super::replica::{Replica, ReplicaIdentity};
 
 /// Pause after a failed snapshot.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ pub(super) struct LoadedState {
 }
 
 impl LoadedState {
-    pub(super) fn empty(Identity { group, groups, .. }: Identity) -> Self {
+    pub(super) fn empty(ReplicaIdentity { group, groups, .. }: ReplicaIdentity) -> Self {
         Self { state: State::new(group, groups), applied: EntryId::ZERO, end: LogPosition(0) }
     }
 }
@@ -127,7 +127,7 @@ impl Snapshots {
 
     /// Loads the newest intact snapshot that includes nothing after `through`. Without one, returns the empty state if
     /// the log still has its first batch. Reads the disk.
-    pub(super) fn load(&mut self, through: LogIndex, first: LogIndex, of: Identity) -> LoadResult {
+    pub(super) fn load(&mut self, through: LogIndex, first: LogIndex, of: ReplicaIdentity) -> LoadResult {
         self.usable.retain(|snapshot| snapshot.base.last.index <= through);
         while let Some(snapshot) = self.usable.last() {
             match restore(&self.store, snapshot, of) {
@@ -206,7 +206,7 @@ impl Snapshots {
     }
 }
 
-fn restore(store: &SnapshotStore, snapshot: &Snapshot, of: Identity) -> Result<State, String> {
+fn restore(store: &SnapshotStore, snapshot: &Snapshot, of: ReplicaIdentity) -> Result<State, String> {
     let reader = store.reader(snapshot).map_err(|error| error.to_string())?;
     if reader.snapshot().base != snapshot.base {
         return Err("the file holds another snapshot".to_owned());

@@ -5,7 +5,7 @@ use mainstay_record::{Epoch, GroupId, LogIndex, NodeId, Role};
 
 /// The node that leads, and its name in the configuration once that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leader {
+pub struct KnownLeader {
     pub node: NodeId,
     pub member: Option<String>,
 }
@@ -19,7 +19,7 @@ pub struct GroupView {
     /// The epoch this node follows or leads.
     pub epoch: Epoch,
     /// `None` while no leader is known.
-    pub leader: Option<Leader>,
+    pub leader: Option<KnownLeader>,
     /// This node leads, and has applied everything that was committed before its epoch.
     pub caught_up: bool,
     /// This node leads and may deliver messages (and in mode `async` accept them).

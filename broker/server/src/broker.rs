@@ -9,11 +9,11 @@ use mainstay_admin::{AdminService, ControlService};
 use mainstay_classic::ClassicApi;
 use mainstay_grpc::{Dispatcher, GrpcApi};
 use mainstay_node::config::Config;
-use mainstay_node::host::{self, Clock, GroupHandle, RunningReplica, StartError};
+use mainstay_node::host::{self, BrokerClock, GroupHandle, RunningReplica, StartError};
 use mainstay_node::memory::Budget;
 use mainstay_node::metrics::{BrokerMetrics, GroupMetrics, registry};
-use mainstay_node::peers::replication::{Connector, Identity, ReplicationService};
-use mainstay_node::peers::{Cluster, Credentials};
+use mainstay_node::peers::replication::{Connector, HelloIdentity, ReplicationService};
+use mainstay_node::peers::{Cluster, PeerCredentials};
 use mainstay_node::port_limits::PortLimits;
 use mainstay_replica::{DRAIN_TIMEOUT, STEP_DOWN_TIMEOUT};
 use mainstay_service::{LeaderRouter, Service, sync_metadata};
@@ -54,7 +54,7 @@ pub struct Ports {
 
 /// The addresses of the ports. Where the configuration has port 0, this is the port that the system has chosen.
 #[derive(Debug, Clone, Copy)]
-pub struct Addresses {
+pub struct BoundAddresses {
     pub client: SocketAddr,
     pub classic: Option<SocketAddr>,
     pub external: Option<SocketAddr>,
@@ -89,8 +89,8 @@ impl Ports {
 
     /// # Errors
     /// When the system does not report an address.
-    pub fn addresses(&self) -> io::Result<Addresses> {
-        Ok(Addresses {
+    pub fn addresses(&self) -> io::Result<BoundAddresses> {
+        Ok(BoundAddresses {
             client: self.client.local_addr()?,
             classic: self.client.classic.as_ref().map(TcpListener::local_addr).transpose()?,
             external: self.client.external.as_ref().map(TcpListener::local_addr).transpose()?,
@@ -192,7 +192,7 @@ impl Broker {
         let own = identity(&config, &replica);
         let connector = Connector {
             own,
-            credentials: Credentials::of(&config),
+            credentials: PeerCredentials::of(&config),
             join_status: replica.read_handle.join_status.clone(),
             directory: Arc::clone(&replica.directory),
             outbox: replica.outbox.clone(),
@@ -201,7 +201,7 @@ impl Broker {
         };
         let stopping = Arc::clone(&health.stopping);
         let PortLimits { client: client_port, internal: internal_port, http: http_port } = ports.limits;
-        let credentials = Credentials::of(&config);
+        let credentials = PeerCredentials::of(&config);
 
         let mut tasks = vec![
             replica.task,
@@ -320,7 +320,7 @@ async fn open(
 ) -> Result<RunningReplica, BrokerError> {
     let (config, metrics, budget) = (Arc::clone(config), Arc::clone(metrics), budget.clone());
     let runtime = tokio::runtime::Handle::current();
-    let opening = move || host::open(&config, fs, Clock::start(), metrics, &budget, runtime);
+    let opening = move || host::open(&config, fs, BrokerClock::start(), metrics, &budget, runtime);
     let opened = tokio::task::spawn_blocking(opening).await;
     match opened {
         Ok(replica) => Ok(replica?),
@@ -328,8 +328,8 @@ async fn open(
     }
 }
 
-fn identity(config: &Config, replica: &RunningReplica) -> Identity {
-    Identity {
+fn identity(config: &Config, replica: &RunningReplica) -> HelloIdentity {
+    HelloIdentity {
         cluster: config.cluster.clone(),
         group: config.group.0,
         member: config.member.clone(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
-use mainstay_port::{HTTP_CONNECTIONS, Limits, Port, serve_http};
+use mainstay_port::{ConnectionLimits, HTTP_CONNECTIONS, Port, serve_http};
 use mainstay_proto::FENCED_ANSWER;
 
 use crate::broker::{BrokerError, bind};
@@ -65,7 +65,7 @@ impl Fence {
             .route("/livez", get(async || "ok\n"))
             .fallback(async || (StatusCode::SERVICE_UNAVAILABLE, FENCED_ANSWER));
         tokio::select! {
-            () = serve_http(Port::new("http", Limits::of(HTTP_CONNECTIONS)), listener, probes) => {}
+            () = serve_http(Port::new("http", ConnectionLimits::of(HTTP_CONNECTIONS)), listener, probes) => {}
             () = self.until(false) => tracing::info!("fence lifted"),
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use mainstay_grpc::{MAX_HEADER_BYTES, MAX_RESET_STREAMS};
 use mainstay_node::connection::PeerInfo;
-use mainstay_node::peers::Credentials;
+use mainstay_node::peers::PeerCredentials;
 use mainstay_node::spans;
 use mainstay_port::Port;
 use mainstay_proto::token;
@@ -34,7 +34,7 @@ const REFUSAL_TIME: Duration = Duration::from_secs(1);
 /// Accepts calls over mutual TLS, and calls with a token that this broker knows. A broker without credentials accepts
 /// all calls; the configuration allows that on loopback addresses only.
 #[derive(Debug, Clone)]
-struct Authenticate(Credentials);
+struct Authenticate(PeerCredentials);
 
 impl Interceptor for Authenticate {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     port: Port,
     listener: TcpListener,
     routes: Routes,
-    credentials: Credentials,
+    credentials: PeerCredentials,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let certificate = credentials.certificate.clone();
@@ -132,7 +132,7 @@ mod tests {
             std::fs::write(file.path(), token).unwrap();
             Tokens::load(file.path()).unwrap()
         });
-        Authenticate(Credentials { tokens, ..Credentials::default() })
+        Authenticate(PeerCredentials { tokens, ..PeerCredentials::default() })
             .call(request)
             .err()
             .map(|status| status.code())

@@ -12,5 +12,5 @@ mod http;
 mod internal;
 pub mod listen;
 
-pub use broker::{Addresses, Broker, BrokerError, Ports};
+pub use broker::{BoundAddresses, Broker, BrokerError, Ports};
 pub use fence::Fence;

@@ -23,7 +23,7 @@ use mainstay_broker::Ports;
 use mainstay_messaging::UserName;
 use mainstay_messaging::UserSecret;
 use mainstay_node::config::Administrator;
-use mainstay_node::config::Auth;
+use mainstay_node::config::AuthConfig;
 use mainstay_node::config::CLASSIC_ADDRESS_VARIABLE;
 use mainstay_node::config::Config;
 use mainstay_node::config::Listen;
@@ -60,28 +60,28 @@ const TERMINATION_LOG: &str = "/dev/termination-log";
 
 #[derive(Debug, Parser)]
 #[command(name = "mainstay-broker", version, about = "The Mainstay message broker")]
-struct Cli {
+struct BrokerCli {
     /// Log filter, such as `info` or `mainstay=debug`.
     #[arg(long, global = true, env = "RUST_LOG")]
     log: Option<String>,
     #[arg(long, global = true, env = "MAINSTAY_LOG_FORMAT", default_value = "text")]
     log_format: LogFormat,
     #[command(subcommand)]
-    command: Command,
+    command: BrokerCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum BrokerCommand {
     /// Run a broker from a configuration file.
-    Run(ConfigFile),
+    Run(ConfigArgument),
     /// Check a configuration file and print a summary of it.
-    CheckConfig(ConfigFile),
+    CheckConfig(ConfigArgument),
     /// Run a single broker without a configuration file. Topics are created on first use.
     Dev(Dev),
 }
 
 #[derive(Debug, Args)]
-struct ConfigFile {
+struct ConfigArgument {
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
     /// This broker's name, if the file does not set it.
@@ -96,7 +96,7 @@ struct ConfigFile {
     lane_ports: Vec<String>,
 }
 
-impl ConfigFile {
+impl ConfigArgument {
     fn load(&self) -> anyhow::Result<Config> {
         let mut config = Config::load(&self.config, self.member.clone())?;
         if let Some(pattern) = &self.classic_address {
@@ -138,8 +138,8 @@ struct Dev {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let runs = matches!(cli.command, Command::Run(_));
+    let cli = BrokerCli::parse();
+    let runs = matches!(cli.command, BrokerCommand::Run(_));
     let default = if runs { "info" } else { "warn" };
     let filter = cli.log.unwrap_or_else(|| default.to_owned());
     match command(cli.command, &filter, cli.log_format) {
@@ -160,9 +160,9 @@ fn write_termination_log(file: &Path, reason: &str) {
     let _ = opened.and_then(|mut file| file.write_all(reason.as_bytes()));
 }
 
-fn command(command: Command, filter: &str, format: LogFormat) -> anyhow::Result<()> {
+fn command(command: BrokerCommand, filter: &str, format: LogFormat) -> anyhow::Result<()> {
     match command {
-        Command::CheckConfig(file) => {
+        BrokerCommand::CheckConfig(file) => {
             let config = file.load()?;
             print_line(&format!(
                 "{}: member {} of group {} in cluster {}, replication {} with {} replicas, {} broker groups",
@@ -176,21 +176,21 @@ fn command(command: Command, filter: &str, format: LogFormat) -> anyhow::Result<
             ));
             Ok(())
         }
-        Command::Run(file) => {
+        BrokerCommand::Run(file) => {
             let config = file.load()?;
             let fence = Fence::beside(&file.config, &config.member);
             match run_logged(filter, format, run(config, fence))? {
-                Ending::Signal => Ok(()),
-                Ending::FenceChanged => Err(start_again()).context("cannot start again"),
+                ExitReason::Signal => Ok(()),
+                ExitReason::FenceChanged => Err(start_again()).context("cannot start again"),
             }
         }
-        Command::Dev(dev) => run_logged(filter, format, run_dev(dev)),
+        BrokerCommand::Dev(dev) => run_logged(filter, format, run_dev(dev)),
     }
 }
 
 /// Why a broker has ended without an error.
 #[derive(Debug, Clone, Copy)]
-enum Ending {
+enum ExitReason {
     Signal,
     FenceChanged,
 }
@@ -229,12 +229,12 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")
 }
 
-async fn run(config: Config, fence: Fence) -> anyhow::Result<Ending> {
+async fn run(config: Config, fence: Fence) -> anyhow::Result<ExitReason> {
     let mut signals = Signals::listen()?;
     if fence.is_set().await {
         return tokio::select! {
-            () = signals.received() => Ok(Ending::Signal),
-            lifted = fence.until_lifted(config.listen.http) => Ok(lifted.map(|()| Ending::FenceChanged)?),
+            () = signals.received() => Ok(ExitReason::Signal),
+            lifted = fence.until_lifted(config.listen.http) => Ok(lifted.map(|()| ExitReason::FenceChanged)?),
         };
     }
     let ports = Ports::bind(&config).await?;
@@ -304,7 +304,8 @@ fn require_credentials(config: &mut Config, file: Option<&Path>) -> anyhow::Resu
             (secret.clone(), Some(secret))
         }
     };
-    config.auth = Some(Auth { admin: Some(Administrator { name, secret }.into()), ..Auth::default() });
+    config.auth =
+        Some(AuthConfig { admin: Some(Administrator { name, secret }.into()), ..AuthConfig::default() });
     Ok(generated)
 }
 
@@ -339,10 +340,10 @@ impl Signals {
         broker: Broker,
         replicated: bool,
         fenced: impl Future<Output = ()>,
-    ) -> anyhow::Result<Ending> {
+    ) -> anyhow::Result<ExitReason> {
         let mut ending = tokio::select! {
-            () = self.received() => Ending::Signal,
-            () = fenced => Ending::FenceChanged,
+            () = self.received() => ExitReason::Signal,
+            () = fenced => ExitReason::FenceChanged,
             error = broker.failed() => {
                 let _ = tokio::time::timeout(Duration::from_secs(1), broker.stop()).await;
                 return Err(error.into());
@@ -363,8 +364,8 @@ impl Signals {
         loop {
             tokio::select! {
                 _ = &mut stopped => return Ok(ending),
-                _ = self.interrupt.recv() => return Ok(Ending::Signal),
-                _ = self.terminate.recv() => ending = Ending::Signal,
+                _ = self.interrupt.recv() => return Ok(ExitReason::Signal),
+                _ = self.terminate.recv() => ending = ExitReason::Signal,
             }
         }
     }

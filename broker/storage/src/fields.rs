@@ -5,12 +5,12 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 /// Writes fields one after another into a fixed-size array.
 #[derive(Debug)]
-pub(crate) struct Fields<const N: usize> {
+pub(crate) struct FieldWriter<const N: usize> {
     bytes: [u8; N],
     at: usize,
 }
 
-impl<const N: usize> Fields<N> {
+impl<const N: usize> FieldWriter<N> {
     pub(crate) const fn new() -> Self {
         Self { bytes: [0; N], at: 0 }
     }
@@ -40,7 +40,7 @@ impl<const N: usize> Fields<N> {
     }
 }
 
-/// Verifies the checksum that [`Fields::with_checksum`] appended after `length` bytes.
+/// Verifies the checksum that [`FieldWriter::with_checksum`] appended after `length` bytes.
 pub(crate) fn checksum_matches(bytes: &[u8], length: usize, salt: u64) -> bool {
     bytes.len() >= length + 4 && u32_at(bytes, length) == checksum(salt, &[&bytes[..length]])
 }

@@ -24,7 +24,7 @@ use crate::recovery::{LogBase, Recovered};
 use crate::segment::index_path;
 use crate::snapshot::{largest_snapshot, room_for_next};
 use crate::truncation::QuarantineFile;
-use crate::view::{Command, Ending, View};
+use crate::view::{Ending, LogView, WriterCommand};
 use crate::writer::{LogEvent, Writer, WriterMetrics};
 
 /// The writer runs on its own thread, or is driven by the owner of a log without threads.
@@ -37,11 +37,11 @@ enum WriterKind {
 /// process had been killed.
 #[derive(Clone)]
 pub struct Log {
-    inner: Arc<Inner>,
+    inner: Arc<SharedLog>,
 }
 
-struct Inner {
-    view: Arc<View>,
+struct SharedLog {
+    view: Arc<LogView>,
     segment_bytes: u64,
     metrics: Arc<Mutex<WriterMetrics>>,
     disk_space: Arc<SpaceStatus>,
@@ -70,7 +70,7 @@ impl Log {
         let source =
             PreallocationThread::start(preallocator, Arc::clone(&disk_space)).map_err(OpenError::Thread)?;
         let (core, recovered) = LogCore::open_with(fs, &options, Box::new(source))?;
-        let (inner, writer) = Inner::new(&core, &options, disk_space, events);
+        let (inner, writer) = SharedLog::new(&core, &options, disk_space, events);
         let thread = thread::Builder::new().name(format!("log-{}", options.group));
         let thread = thread.spawn(move || writer.run(core)).map_err(OpenError::Thread)?;
         *inner.writer.lock() = Some(WriterKind::Thread(thread));
@@ -86,7 +86,7 @@ impl Log {
     ) -> Result<(Self, Recovered), OpenError> {
         let (preallocator, disk_space) = prepare(&fs, &mut options);
         let (core, recovered) = LogCore::open_with(fs, &options, Box::new(preallocator.clone()))?;
-        let (inner, writer) = Inner::new(&core, &options, Arc::clone(&disk_space), events);
+        let (inner, writer) = SharedLog::new(&core, &options, Arc::clone(&disk_space), events);
         let writer = ManualWriter::new(writer, core, Arc::clone(&inner.view), (preallocator, disk_space));
         *inner.writer.lock() = Some(WriterKind::Manual(Box::new(writer)));
         Ok((Self { inner: Arc::new(inner) }, recovered))
@@ -140,7 +140,7 @@ impl Log {
     ///
     /// Call it only for committed batches that are no longer needed.
     pub fn truncate_prefix(&self, through: LogIndex) {
-        self.inner.view.enqueue(Command::TruncatePrefix(through));
+        self.inner.view.enqueue(WriterCommand::TruncatePrefix(through));
     }
 
     /// Empties the log and lets it start after `base`: at once for readers, and durably before later batches are
@@ -185,14 +185,14 @@ impl Log {
 
     /// Asks the writer to make the queued batches durable without waiting for the flush interval. Returns at once.
     pub fn request_flush(&self) {
-        self.inner.view.enqueue(Command::Flush);
+        self.inner.view.enqueue(WriterCommand::Flush);
     }
 
     /// Records durably that the log holds everything it ever acknowledged: see [`Recovered::incomplete`]. Waits for the
     /// writer, and so for the disk. If the disk is full, it returns at once and records nothing.
     pub fn set_complete(&self) {
         let (done, noted) = channel();
-        self.inner.view.enqueue(Command::SetComplete(done));
+        self.inner.view.enqueue(WriterCommand::SetComplete(done));
         self.write_if_manual();
         // An error means that the log has stopped, which is reported elsewhere.
         let _ = noted.recv();
@@ -216,7 +216,7 @@ impl Log {
     /// the writer, and so for the disk.
     pub fn repair(&self, batch: Batch) -> Result<(), RepairError> {
         let (reply, answer) = channel();
-        self.inner.view.enqueue(Command::Repair(batch, reply));
+        self.inner.view.enqueue(WriterCommand::Repair(batch, reply));
         self.write_if_manual();
         answer.recv().unwrap_or_else(|_| {
             let failure = self.failure().unwrap_or_else(|| Arc::new(LogError::WriterGone));
@@ -303,14 +303,14 @@ impl Log {
     }
 }
 
-impl Inner {
+impl SharedLog {
     fn new(
         core: &LogCore,
         options: &LogOptions,
         disk_space: Arc<SpaceStatus>,
         events: Box<dyn Fn(LogEvent) + Send>,
     ) -> (Self, Writer) {
-        let view = Arc::new(View::new(
+        let view = Arc::new(LogView::new(
             core.tail().clone(),
             core.quarantined().to_vec(),
             core.reader().clone(),
@@ -339,7 +339,7 @@ impl Inner {
     }
 }
 
-impl Drop for Inner {
+impl Drop for SharedLog {
     fn drop(&mut self) {
         // The outcome does not matter here: callers that need it close the log.
         let _ = self.end(Ending::Abandon);

@@ -9,7 +9,7 @@ use crate::core::LogCore;
 use crate::error::LogError;
 use crate::extent::Extent;
 use crate::preallocation::{Preallocator, SpaceStatus};
-use crate::view::{Ending, Next, View};
+use crate::view::{Ending, LogView, WriterStep};
 use crate::writer::{Writer, WriterProgress};
 
 /// The next operation for the disk.
@@ -27,7 +27,7 @@ pub enum DiskWork {
 pub(crate) struct ManualWriter {
     writer: Writer,
     core: LogCore,
-    view: Arc<View>,
+    view: Arc<LogView>,
     preallocator: Preallocator,
     disk_space: Arc<SpaceStatus>,
     due: DiskWork,
@@ -42,7 +42,7 @@ impl ManualWriter {
     pub(crate) fn new(
         writer: Writer,
         core: LogCore,
-        view: Arc<View>,
+        view: Arc<LogView>,
         (preallocator, disk_space): (Preallocator, Arc<SpaceStatus>),
     ) -> Self {
         let (due, now) = (DiskWork::Nothing, Instant::now());
@@ -62,11 +62,11 @@ impl ManualWriter {
         loop {
             let has_work = self.is_full
                 || match self.view.take(&mut self.writer.commands, None) {
-                    Some(Next::Commands(generation)) => {
+                    Some(WriterStep::Commands(generation)) => {
                         self.writer.begin(generation);
                         true
                     }
-                    Some(Next::Failed(error)) => return self.end(Err(error)),
+                    Some(WriterStep::Failed(error)) => return self.end(Err(error)),
                     _ => false,
                 };
             if !has_work {

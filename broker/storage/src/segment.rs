@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use mainstay_record::{GroupId, LogIndex, LogPosition};
 
 use crate::error::{IoFailure, OpenError};
-use crate::fields::{Fields, checksum_matches, u32_at, u64_at};
+use crate::fields::{FieldWriter, checksum_matches, u32_at, u64_at};
 use crate::fs::OpenFile;
 
 /// Size of the header block. The first write starts after it.
@@ -39,7 +39,7 @@ pub(crate) struct SegmentHeader {
 
 impl SegmentHeader {
     pub(crate) fn encode(&self) -> [u8; FIELDS_LEN + 4] {
-        Fields::new()
+        FieldWriter::new()
             .put(&MAGIC)
             .u32(FORMAT_VERSION)
             .u32(self.group.0)
@@ -107,7 +107,7 @@ impl WriteHeader {
     pub(crate) const LEN: usize = 24;
 
     pub(crate) fn encode(&self, salt: u64) -> [u8; Self::LEN] {
-        Fields::new().put(&Self::MAGIC).u64(self.position.0).u64(self.durable.0).with_checksum(salt)
+        FieldWriter::new().put(&Self::MAGIC).u64(self.position.0).u64(self.durable.0).with_checksum(salt)
     }
 
     /// The write header at the start of `bytes`, if there is an intact one of this segment.

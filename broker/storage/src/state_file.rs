@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::error::StateError;
-use crate::fields::{Fields, checksum, u32_at, u64_at};
+use crate::fields::{FieldWriter, checksum, u32_at, u64_at};
 use crate::fs::{FileSystem, read_file, replace_file};
 
 const MAGIC: [u8; 8] = *b"MSTSTATE";
@@ -46,8 +46,12 @@ impl StateFile {
             return Err(StateError::TooLarge { path: self.path.clone(), bytes: value.len() });
         }
         let generation = self.generation + 1;
-        let fields: [u8; FIELDS_LEN] =
-            Fields::new().put(&MAGIC).u32(FORMAT_VERSION).u32(value.len() as u32).u64(generation).bytes();
+        let fields: [u8; FIELDS_LEN] = FieldWriter::new()
+            .put(&MAGIC)
+            .u32(FORMAT_VERSION)
+            .u32(value.len() as u32)
+            .u64(generation)
+            .bytes();
         let crc = checksum(0, &[&fields, value]).to_le_bytes();
         let parts = [IoSlice::new(&fields), IoSlice::new(&crc), IoSlice::new(value)];
         replace_file(&*self.fs, &self.path, &parts)?;

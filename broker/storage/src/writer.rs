@@ -17,7 +17,9 @@ use crate::metrics::LogMetrics;
 use crate::options::Flush;
 use crate::preallocation::{Space, SpaceStatus};
 use crate::recovery::LogBase;
-use crate::view::{Command, Ending, Generation, Next, View, WhileFull, last_kept, take_prefix_truncation};
+use crate::view::{
+    Ending, Generation, LogView, WhileFull, WriterCommand, WriterStep, last_kept, take_prefix_truncation,
+};
 
 /// Reported by the writer, in log order. An event may name a batch that a later truncation has removed in the meantime,
 /// so receivers must compare the epoch.
@@ -57,14 +59,14 @@ pub(crate) enum WriterProgress {
 }
 
 pub(crate) struct Writer {
-    view: Arc<View>,
+    view: Arc<LogView>,
     flush: Flush,
     events: Box<dyn Fn(LogEvent) + Send>,
     metrics: Arc<Mutex<WriterMetrics>>,
     disk_space: Arc<SpaceStatus>,
     space: Space,
     /// Commands that were taken from the view and not executed yet, in reverse order.
-    pub(crate) commands: Vec<Command>,
+    pub(crate) commands: Vec<WriterCommand>,
     /// Batches that will be written together.
     pending: Vec<Batch>,
     /// The generation to which the batches in `pending` belong.
@@ -80,7 +82,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(
-        view: Arc<View>,
+        view: Arc<LogView>,
         flush: Flush,
         events: Box<dyn Fn(LogEvent) + Send>,
         (disk_space, metrics): (Arc<SpaceStatus>, Arc<Mutex<WriterMetrics>>),
@@ -109,15 +111,15 @@ impl Writer {
             let next = self.view.next(&mut self.commands, self.flush_due);
             self.set_busy(Some(Instant::now()));
             let step = match next {
-                Next::Commands(generation) => self.execute_all(&mut core, generation),
-                Next::FlushDue => {
+                WriterStep::Commands(generation) => self.execute_all(&mut core, generation),
+                WriterStep::FlushDue => {
                     self.begin_sync(&core);
                     self.sync(&mut core)
                 }
-                Next::Idle => Ok(()),
-                Next::End(Ending::Close) => break core.finish(),
-                Next::End(Ending::Abandon) => break Ok(()),
-                Next::Failed(error) => break Err(error),
+                WriterStep::Idle => Ok(()),
+                WriterStep::End(Ending::Close) => break core.finish(),
+                WriterStep::End(Ending::Abandon) => break Ok(()),
+                WriterStep::Failed(error) => break Err(error),
             };
             self.set_busy(None);
             if let Err(error) = step {
@@ -164,8 +166,10 @@ impl Writer {
     /// Executes commands until all are done or the disk is full.
     pub(crate) fn execute(&mut self, core: &mut LogCore) -> Result<WriterProgress, Arc<LogError>> {
         while let Some(command) = self.commands.pop() {
-            let after_pending =
-                !matches!(command, Command::Append(_) | Command::Flush | Command::SetComplete(_));
+            let after_pending = !matches!(
+                command,
+                WriterCommand::Append(_) | WriterCommand::Flush | WriterCommand::SetComplete(_)
+            );
             if after_pending && let WriterProgress::Full(error) = self.write_pending(core)? {
                 self.commands.push(command);
                 return Ok(WriterProgress::Full(error));
@@ -178,29 +182,35 @@ impl Writer {
     }
 
     /// Executes one command. If the disk is full, the command becomes the next one again.
-    fn execute_one(&mut self, core: &mut LogCore, command: Command) -> Result<WriterProgress, Arc<LogError>> {
+    fn execute_one(
+        &mut self,
+        core: &mut LogCore,
+        command: WriterCommand,
+    ) -> Result<WriterProgress, Arc<LogError>> {
         match command {
-            Command::Append(batches) if self.reset_pending => self.view.written(&batches, self.generation),
-            Command::Append(batches) if self.pending.is_empty() => self.pending = batches,
-            Command::Append(batches) => self.pending.extend(batches),
-            Command::Truncate(keep, fate) => {
+            WriterCommand::Append(batches) if self.reset_pending => {
+                self.view.written(&batches, self.generation)
+            }
+            WriterCommand::Append(batches) if self.pending.is_empty() => self.pending = batches,
+            WriterCommand::Append(batches) => self.pending.extend(batches),
+            WriterCommand::Truncate(keep, fate) => {
                 if !self.reset_pending || keep < core.last().index {
                     let truncation = core.truncate(keep, fate);
                     if let WriterProgress::Full(error) = progress(truncation)? {
-                        self.commands.push(Command::Truncate(keep, fate));
+                        self.commands.push(WriterCommand::Truncate(keep, fate));
                         return Ok(WriterProgress::Full(error));
                     }
                 }
                 self.view.set_quarantined(core.quarantined());
                 self.generation = self.generation.next();
             }
-            Command::TruncatePrefix(through) => self.truncate_prefix(core, through)?,
-            Command::Flush => self.flush_requested = true,
-            Command::SetComplete(done) => {
+            WriterCommand::TruncatePrefix(through) => self.truncate_prefix(core, through)?,
+            WriterCommand::Flush => self.flush_requested = true,
+            WriterCommand::SetComplete(done) => {
                 core.set_complete()?;
                 let _ = done.send(());
             }
-            Command::Repair(batch, reply) => {
+            WriterCommand::Repair(batch, reply) => {
                 let repaired = core.repair(&batch);
                 let failed = match &repaired {
                     Err(RepairError::Stopped(error)) => Some(Arc::clone(error)),
@@ -209,11 +219,11 @@ impl Writer {
                 let _ = reply.send(repaired);
                 failed.map_or(Ok(()), Err)?;
             }
-            Command::Reset(base, quarantine_after) => {
+            WriterCommand::Reset(base, quarantine_after) => {
                 let needed = |after| self.view.quarantine_after(after, &core.tail().extent());
                 let reset = core.reset(LogBase::clone(&base), quarantine_after.map(needed));
                 if let WriterProgress::Full(error) = progress(reset)? {
-                    self.commands.push(Command::Reset(base, quarantine_after));
+                    self.commands.push(WriterCommand::Reset(base, quarantine_after));
                     return Ok(WriterProgress::Full(error));
                 }
                 self.reset_pending = false;
@@ -260,10 +270,10 @@ impl Writer {
     pub(crate) fn make_space(&mut self, core: &mut LogCore) -> Result<bool, Arc<LogError>> {
         // Its caller would have to wait until there is space. Without the record, the next start treats the log as
         // incomplete, which is safe.
-        let waits_for_nothing = |command: &Command| !matches!(command, Command::SetComplete(_));
+        let waits_for_nothing = |command: &WriterCommand| !matches!(command, WriterCommand::SetComplete(_));
         self.commands.retain(waits_for_nothing);
         self.view.retain_commands(waits_for_nothing);
-        let has_reset = self.commands.iter().any(Command::is_reset);
+        let has_reset = self.commands.iter().any(WriterCommand::is_reset);
         if !self.reset_pending && (has_reset || self.view.has_reset()) {
             // A reset replaces the follower's log by that of the leader. It must not wait for batches that do not fit
             // on the disk.

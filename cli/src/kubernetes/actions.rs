@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::wait::{Goal, Wait};
-use super::{Cluster, RESTART_AT, condition, items, name, text};
+use super::{ClusterResource, RESTART_AT, condition, items, name, text};
 use crate::output::{Format, print_done, print_stderr};
 
 const PAUSED: &str = "mainstay.dev/paused";
@@ -25,7 +25,7 @@ pub(crate) enum Switch {
     Off,
 }
 
-impl Cluster<'_> {
+impl ClusterResource<'_> {
     /// Sets an annotation, or removes it without a value.
     fn annotate(&self, key: &str, value: Option<&str>) -> anyhow::Result<()> {
         self.patch("merge", &json!({ "metadata": { "annotations": { (key): value } } }))
@@ -60,7 +60,7 @@ impl Cluster<'_> {
 
 /// Always waits, because it has to remove its annotation.
 pub(super) async fn promote(
-    cluster: &Cluster<'_>,
+    cluster: &ClusterResource<'_>,
     pod: &str,
     wait: Wait,
     format: Format,
@@ -84,7 +84,7 @@ pub(super) async fn promote(
     print_done(format, &format!("{pod} leads {}", name(&group)), &json!({ "leader": pod }))
 }
 
-pub(super) async fn restart(cluster: &Cluster<'_>, wait: Wait, format: Format) -> anyhow::Result<()> {
+pub(super) async fn restart(cluster: &ClusterResource<'_>, wait: Wait, format: Format) -> anyhow::Result<()> {
     let at = jiff::Timestamp::now().to_string();
     cluster.annotate(RESTART_AT, Some(&at))?;
     let name = name(&cluster.object);
@@ -97,7 +97,7 @@ pub(super) async fn restart(cluster: &Cluster<'_>, wait: Wait, format: Format) -
 }
 
 pub(super) async fn fence(
-    cluster: &Cluster<'_>,
+    cluster: &ClusterResource<'_>,
     pod: &str,
     switch: Switch,
     wait: Wait,
@@ -138,7 +138,7 @@ pub(super) async fn fence(
 }
 
 pub(super) async fn hibernate(
-    cluster: &Cluster<'_>,
+    cluster: &ClusterResource<'_>,
     switch: Switch,
     wait: Wait,
     format: Format,
@@ -156,7 +156,7 @@ pub(super) async fn hibernate(
 }
 
 pub(super) async fn pause(
-    cluster: &Cluster<'_>,
+    cluster: &ClusterResource<'_>,
     switch: Switch,
     wait: Wait,
     format: Format,

@@ -94,12 +94,12 @@ impl Kubernetes {
         self.cluster.is_some() || self.kubectl.is_chosen() || Path::new(&program).ends_with(PLUGIN_NAME)
     }
 
-    pub(crate) fn find(&self) -> anyhow::Result<Cluster<'_>> {
+    pub(crate) fn find(&self) -> anyhow::Result<ClusterResource<'_>> {
         let mut found = self.kubectl.get(&["brokerclusters.mainstay.dev"])?;
         let all = found.iter().map(name).collect::<Vec<_>>().join(", ");
         found.retain(|cluster| self.cluster.as_ref().is_none_or(|wanted| wanted == name(cluster)));
         match <[Value; 1]>::try_from(found) {
-            Ok([object]) => Ok(Cluster { kubectl: &self.kubectl, object }),
+            Ok([object]) => Ok(ClusterResource { kubectl: &self.kubectl, object }),
             Err(_) if all.is_empty() => {
                 bail!("this namespace has no BrokerCluster: choose another with --namespace")
             }
@@ -126,12 +126,12 @@ impl Kubernetes {
 }
 
 /// A `BrokerCluster`.
-pub(crate) struct Cluster<'a> {
+pub(crate) struct ClusterResource<'a> {
     kubectl: &'a Kubectl,
     object: Value,
 }
 
-impl Cluster<'_> {
+impl ClusterResource<'_> {
     /// An option for kubectl that selects the objects of this cluster.
     fn selector(&self) -> String {
         format!("--selector=mainstay.dev/cluster={}", name(&self.object))

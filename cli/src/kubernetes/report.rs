@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde_json::{Value, json};
 
-use super::{Cluster, items, name, text};
+use super::{ClusterResource, items, name, text};
 use crate::output::{Format, print_done};
 
 const KINDS: &str = "brokergroups.mainstay.dev,statefulsets,pods,services,configmaps,persistentvolumeclaims,pdb,networkpolicies";
@@ -17,7 +17,7 @@ const TAIL: &str = "--tail=5000";
 /// Longer than `TAIL`, because most lines of the operator's log may be about other namespaces.
 const OPERATOR_TAIL: &str = "--tail=50000";
 
-pub(super) fn save(cluster: &Cluster<'_>, folder: &Path, format: Format) -> anyhow::Result<()> {
+pub(super) fn save(cluster: &ClusterResource<'_>, folder: &Path, format: Format) -> anyhow::Result<()> {
     fs::create_dir(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let kubectl = cluster.kubectl;
     // A part that the user may not read must not prevent the others.
@@ -51,7 +51,7 @@ pub(super) fn save(cluster: &Cluster<'_>, folder: &Path, format: Format) -> anyh
 }
 
 /// The pods of the operators that watch this namespace.
-fn operators(cluster: &Cluster<'_>, namespace: &str) -> anyhow::Result<Vec<Value>> {
+fn operators(cluster: &ClusterResource<'_>, namespace: &str) -> anyhow::Result<Vec<Value>> {
     let selector = "--selector=app.kubernetes.io/name=mainstay-operator";
     let mut pods = cluster.kubectl.get(&["pods", "--all-namespaces", selector])?;
     pods.retain(|pod| {
@@ -71,7 +71,7 @@ fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
     items(list).find(|item| item["name"] == name).unwrap_or(&MISSING)
 }
 
-fn versions(cluster: &Cluster<'_>, operators: &anyhow::Result<Vec<Value>>) -> String {
+fn versions(cluster: &ClusterResource<'_>, operators: &anyhow::Result<Vec<Value>>) -> String {
     let mut lines = vec![format!("Mainstay plugin: {}", env!("CARGO_PKG_VERSION"))];
     match operators {
         Ok(pods) => lines.extend(pods.iter().map(|pod| {

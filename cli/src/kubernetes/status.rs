@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{Cluster, items, name, text};
+use super::{ClusterResource, items, name, text};
 use crate::output::{Format, Row, print_done, print_line, print_rows, print_stderr};
 
 /// Shown in place of a value that the user may not read.
@@ -21,14 +21,14 @@ impl Row for ConditionRow<'_> {
 }
 
 #[derive(Serialize)]
-struct BrokerRow<'a> {
+struct PodRow<'a> {
     #[serde(flatten)]
     member: &'a Value,
     node: Value,
     zone: Value,
 }
 
-impl Row for BrokerRow<'_> {
+impl Row for PodRow<'_> {
     const COLUMNS: &'static [&'static str] =
         &["pod", "role", "ready", "epoch", "lag", "node", "zone", "version", "disk", "problem"];
 
@@ -47,7 +47,7 @@ impl Row for BrokerRow<'_> {
     }
 }
 
-pub(super) fn print(cluster: &Cluster<'_>, format: Format) -> anyhow::Result<()> {
+pub(super) fn print(cluster: &ClusterResource<'_>, format: Format) -> anyhow::Result<()> {
     let (object, groups) = (&cluster.object, cluster.groups()?);
     let (spec, status) = (&object["spec"], &object["status"]);
     let mut heading = format!(
@@ -81,7 +81,7 @@ pub(super) fn print(cluster: &Cluster<'_>, format: Format) -> anyhow::Result<()>
 }
 
 /// The brokers of these groups, with their nodes and zones.
-fn brokers<'a>(cluster: &Cluster<'_>, groups: &'a [Value]) -> Vec<BrokerRow<'a>> {
+fn brokers<'a>(cluster: &ClusterResource<'_>, groups: &'a [Value]) -> Vec<PodRow<'a>> {
     let readable = |what: &str, found: anyhow::Result<Vec<Value>>| {
         found.inspect_err(|error| print_stderr(&format!("warning: {what} unknown: {error:#}"))).ok()
     };
@@ -100,7 +100,7 @@ fn brokers<'a>(cluster: &Cluster<'_>, groups: &'a [Value]) -> Vec<BrokerRow<'a>>
         let node = pod.map_or(json!(UNKNOWN), |pod| pod["spec"]["nodeName"].clone());
         let zoned =
             pod.and_then(|pod| if zone(pod).is_null() { find(nodes.as_deref(), &node) } else { Some(pod) });
-        BrokerRow { member, zone: zoned.map_or(json!(UNKNOWN), |object| zone(object).clone()), node }
+        PodRow { member, zone: zoned.map_or(json!(UNKNOWN), |object| zone(object).clone()), node }
     };
     groups.iter().flat_map(|group| items(&group["status"]["members"])).map(row).collect()
 }

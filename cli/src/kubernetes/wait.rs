@@ -13,7 +13,7 @@ use mainstay_proto::FENCED_ANSWER;
 use mainstay_record::{format_duration, parse_duration};
 use serde_json::Value;
 
-use super::{Cluster, RESTART_AT, condition, items, name, text};
+use super::{ClusterResource, RESTART_AT, condition, items, name, text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The port of every broker's pod that answers probes.
@@ -64,7 +64,7 @@ struct Objects {
     pods: Vec<Value>,
 }
 
-impl Cluster<'_> {
+impl ClusterResource<'_> {
     /// Polls until the goal is reached. After `timeout`, the error says what was missing at the last poll.
     pub(super) async fn wait_for(&self, goal: Goal<'_>, timeout: Duration) -> anyhow::Result<()> {
         let started = Instant::now();

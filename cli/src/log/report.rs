@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::PathBuf;
 
-use mainstay_storage::inspect::{Finding, Report, SegmentReport};
+use mainstay_storage::inspect::{DamagedPlace, InspectionReport, SegmentReport};
 use serde::Serialize;
 
 use crate::output::{Format, print_done};
@@ -60,14 +60,14 @@ impl From<&SegmentReport> for SegmentJson {
     }
 }
 
-impl From<&Finding> for LocationJson {
-    fn from(finding: &Finding) -> Self {
+impl From<&DamagedPlace> for LocationJson {
+    fn from(finding: &DamagedPlace) -> Self {
         Self { path: finding.path.clone(), offset: finding.offset, what: finding.what.clone() }
     }
 }
 
 impl ReportJson {
-    fn new(report: &Report) -> Self {
+    fn new(report: &InspectionReport) -> Self {
         Self {
             intact: report.is_intact(),
             group: report.group.0,
@@ -95,11 +95,11 @@ impl ReportJson {
     }
 }
 
-pub(super) fn print(report: &Report, format: Format) -> anyhow::Result<()> {
+pub(super) fn print(report: &InspectionReport, format: Format) -> anyhow::Result<()> {
     print_done(format, text(report)?.trim_end(), &ReportJson::new(report))
 }
 
-fn text(report: &Report) -> Result<String, std::fmt::Error> {
+fn text(report: &InspectionReport) -> Result<String, std::fmt::Error> {
     let mut text = String::new();
     let bytes: u64 = report.segments.iter().map(|segment| segment.info.bytes).sum();
     writeln!(
@@ -147,7 +147,7 @@ fn text(report: &Report) -> Result<String, std::fmt::Error> {
 }
 
 /// Snapshots, quarantine files and corrupt suffixes, and why the log stopped.
-fn write_other_files(report: &Report, text: &mut String) -> std::fmt::Result {
+fn write_other_files(report: &InspectionReport, text: &mut String) -> std::fmt::Result {
     for snapshot in &report.snapshots {
         writeln!(
             text,

@@ -11,7 +11,7 @@ use mainstay_record::{NodeId, majority};
 use super::status::{self, GroupStatus, hex};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MembershipChange {
+pub(super) enum MembersEdit {
     Replace { old: NodeId, new: NodeId },
     Add { node: NodeId },
     Remove { node: NodeId },
@@ -48,7 +48,7 @@ impl NewMembership {
     }
 }
 
-impl MembershipChange {
+impl MembersEdit {
     pub(super) fn apply_to(self, group: &GroupStatus) -> anyhow::Result<NewMembership> {
         let (id, leader) = (group.id, group.leader()?);
         let old_version = leader.membership_version;
@@ -135,22 +135,22 @@ mod tests {
         NodeId::new(raw).unwrap()
     }
 
-    fn refusal(change: MembershipChange, group: &GroupStatus) -> String {
+    fn refusal(change: MembersEdit, group: &GroupStatus) -> String {
         change.apply_to(group).unwrap_err().to_string()
     }
 
     #[test]
     fn changes_lead_to_new_memberships() {
         let group = sync_group(true);
-        let voters = |change: MembershipChange| change.apply_to(&group).unwrap().voters;
-        assert_eq!(voters(MembershipChange::Replace { old: node(2), new: node(9) }), [1, 3, 9]);
-        assert_eq!(voters(MembershipChange::Add { node: node(9) }), [1, 2, 3, 9]);
-        assert_eq!(voters(MembershipChange::Remove { node: node(1) }), [2, 3]);
-        let changed = MembershipChange::MinInSync { copies: 3 }.apply_to(&group).unwrap();
+        let voters = |change: MembersEdit| change.apply_to(&group).unwrap().voters;
+        assert_eq!(voters(MembersEdit::Replace { old: node(2), new: node(9) }), [1, 3, 9]);
+        assert_eq!(voters(MembersEdit::Add { node: node(9) }), [1, 2, 3, 9]);
+        assert_eq!(voters(MembersEdit::Remove { node: node(1) }), [2, 3]);
+        let changed = MembersEdit::MinInSync { copies: 3 }.apply_to(&group).unwrap();
         assert_eq!((changed.voters.clone(), changed.write_quorum), (vec![1, 2, 3], 3));
         let request = changed.request();
         assert_eq!((request.version, request.min_in_sync), (1, Some(3)));
-        let kept = MembershipChange::Add { node: node(9) }.apply_to(&group).unwrap();
+        let kept = MembersEdit::Add { node: node(9) }.apply_to(&group).unwrap();
         assert_eq!((kept.request().min_in_sync, kept.write_quorum), (None, 2));
     }
 
@@ -158,32 +158,32 @@ mod tests {
     fn in_mode_raft_the_write_quorum_is_the_majority_of_the_new_members() {
         let mut group = sync_group(true);
         group.brokers[0].status.as_mut().unwrap().set_mode(Mode::Raft);
-        assert_eq!(MembershipChange::Add { node: node(9) }.apply_to(&group).unwrap().write_quorum, 3);
+        assert_eq!(MembersEdit::Add { node: node(9) }.apply_to(&group).unwrap().write_quorum, 3);
     }
 
     #[test]
     fn wrong_arguments_are_named() {
         let mut group = sync_group(true);
-        let same = refusal(MembershipChange::Replace { old: node(9), new: node(9) }, &group);
+        let same = refusal(MembersEdit::Replace { old: node(9), new: node(9) }, &group);
         assert!(same.contains("OLD and NEW"), "{same}");
-        let unknown = refusal(MembershipChange::Replace { old: node(7), new: node(9) }, &group);
+        let unknown = refusal(MembersEdit::Replace { old: node(7), new: node(9) }, &group);
         assert!(unknown.starts_with("OLD: 0000000000000007 is not a member"), "{unknown}");
-        let absent = refusal(MembershipChange::Replace { old: node(2), new: node(8) }, &group);
+        let absent = refusal(MembersEdit::Replace { old: node(2), new: node(8) }, &group);
         assert!(absent.starts_with("NEW: no broker"), "{absent}");
-        let again = refusal(MembershipChange::Add { node: node(3) }, &group);
+        let again = refusal(MembersEdit::Add { node: node(3) }, &group);
         assert!(again.starts_with("NODE: 0000000000000003 is already a member"), "{again}");
         for copies in [0, 4] {
-            let out_of_range = refusal(MembershipChange::MinInSync { copies }, &group);
+            let out_of_range = refusal(MembersEdit::MinInSync { copies }, &group);
             assert!(out_of_range.starts_with(&format!("COPIES: {copies} is not 1 to 3")), "{out_of_range}");
         }
-        assert!(refusal(MembershipChange::MinInSync { copies: 2 }, &group).contains("already"));
+        assert!(refusal(MembersEdit::MinInSync { copies: 2 }, &group).contains("already"));
         group.brokers[0].status.as_mut().unwrap().write_quorum = 3;
-        let too_few = refusal(MembershipChange::Remove { node: node(2) }, &group);
+        let too_few = refusal(MembersEdit::Remove { node: node(2) }, &group);
         assert!(too_few.contains("min-in-sync"), "{too_few}");
         group.brokers[0].status.as_mut().unwrap().changing = true;
-        let busy = refusal(MembershipChange::Remove { node: node(2) }, &group);
+        let busy = refusal(MembersEdit::Remove { node: node(2) }, &group);
         assert!(busy.contains("in progress") && busy.contains("abandon"), "{busy}");
         group.brokers[0].status = None;
-        assert!(refusal(MembershipChange::Remove { node: node(2) }, &group).contains("no leader"));
+        assert!(refusal(MembersEdit::Remove { node: node(2) }, &group).contains("no leader"));
     }
 }

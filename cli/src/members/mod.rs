@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use crate::connect::{Admin, Target, change_error};
 use crate::output::{Format, print_done, print_rows, print_stderr};
-use change::{MembershipChange, NewMembership};
+use change::{MembersEdit, NewMembership};
 use progress::ChangeProgress;
 use status::GroupStatus;
 
@@ -89,10 +89,10 @@ pub(crate) async fn run(command: MemberCommand, target: &Target, format: Format)
             return print_rows(format, &shown.flat_map(list::rows).collect::<Vec<_>>());
         }
         MemberCommand::Abandon { group } => return abandon(&mut admin, group, format).await,
-        MemberCommand::Replace { old, new, options } => (MembershipChange::Replace { old, new }, options),
-        MemberCommand::Add { node, options } => (MembershipChange::Add { node }, options),
-        MemberCommand::Remove { node, options } => (MembershipChange::Remove { node }, options),
-        MemberCommand::MinInSync { copies, options } => (MembershipChange::MinInSync { copies }, options),
+        MemberCommand::Replace { old, new, options } => (MembersEdit::Replace { old, new }, options),
+        MemberCommand::Add { node, options } => (MembersEdit::Add { node }, options),
+        MemberCommand::Remove { node, options } => (MembersEdit::Remove { node }, options),
+        MemberCommand::MinInSync { copies, options } => (MembersEdit::MinInSync { copies }, options),
     };
     let group = options.group;
     let expected = request_change(&mut admin, group, change).await?;
@@ -122,11 +122,7 @@ impl MembershipJson {
 }
 
 /// Returns when the group's leader has accepted the change.
-async fn request_change(
-    admin: &mut Admin,
-    group: u32,
-    change: MembershipChange,
-) -> anyhow::Result<NewMembership> {
+async fn request_change(admin: &mut Admin, group: u32, change: MembersEdit) -> anyhow::Result<NewMembership> {
     let mut refused_before = None;
     loop {
         let expected = change.apply_to(&GroupStatus::fetch(admin, group).await?)?;

@@ -61,7 +61,7 @@ mod tests {
     use mainstay_proto::control::MemberStatus;
     use mainstay_record::NodeId;
 
-    use super::super::change::MembershipChange;
+    use super::super::change::MembersEdit;
     use super::super::status::tests::{set_membership, sync_group};
     use super::*;
 
@@ -69,7 +69,7 @@ mod tests {
     fn a_change_is_followed_until_it_is_complete() {
         let mut group = sync_group(true);
         let node = |raw| NodeId::new(raw).unwrap();
-        let expected = MembershipChange::Replace { old: node(3), new: node(9) }.apply_to(&group).unwrap();
+        let expected = MembersEdit::Replace { old: node(3), new: node(9) }.apply_to(&group).unwrap();
         let leader = group.brokers[0].status.as_mut().unwrap();
         leader.changing = true;
         let newcomer = MemberStatus { node_id: 9, part: Part::Newcomer.into(), ..MemberStatus::default() };
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn a_change_that_the_leader_does_not_know_has_failed() {
         let mut group = sync_group(true);
-        let expected = MembershipChange::Add { node: NodeId::new(9).unwrap() }.apply_to(&group).unwrap();
+        let expected = MembersEdit::Add { node: NodeId::new(9).unwrap() }.apply_to(&group).unwrap();
         assert!(
             matches!(check(&expected, &group), ChangeProgress::Failed(why) if why.contains("does not know it"))
         );
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn a_change_of_the_write_quorum_is_complete_only_with_the_new_one() {
         let mut group = sync_group(false);
-        let expected = MembershipChange::MinInSync { copies: 3 }.apply_to(&group).unwrap();
+        let expected = MembersEdit::MinInSync { copies: 3 }.apply_to(&group).unwrap();
         set_membership(&mut group, 3, &[1, 2, 3]);
         assert!(matches!(check(&expected, &group), ChangeProgress::Failed(_)));
         group.brokers[0].status.as_mut().unwrap().write_quorum = 3;

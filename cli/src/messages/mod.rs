@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::connect::{Target, change_error, rpc_error};
 use crate::output::{Format, Row, print_rows};
-use receive::Receive;
+use receive::ReceiveArguments;
 use send::Send;
 
 /// Maximum length of a body in a table, in characters.
@@ -26,7 +26,7 @@ pub(crate) enum MessageCommand {
     /// Send a message, once or several times, and wait until it is acknowledged.
     Send(Send),
     /// Receive messages, print them, and then acknowledge them. Messages that could not be printed are delivered again.
-    Receive(Receive),
+    Receive(ReceiveArguments),
     /// Show committed messages of one queue without consuming them.
     Peek(Peek),
     /// Show what happened to a message, when, and which client did it, for example deliveries and acknowledgements.

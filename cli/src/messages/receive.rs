@@ -17,7 +17,7 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 const SHORT_POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
-pub(crate) struct Receive {
+pub(crate) struct ReceiveArguments {
     topic: String,
     /// Consumer group.
     #[arg(long)]
@@ -45,7 +45,7 @@ pub(crate) struct Receive {
     raw: bool,
 }
 
-impl Receive {
+impl ReceiveArguments {
     fn request(&self, queue: &MessageQueue, wanted: u32, poll: Duration) -> ReceiveMessageRequest {
         let filter = match &self.sql {
             Some(sql) => request::filter(FilterType::Sql, sql),
@@ -68,7 +68,7 @@ struct Printed {
 }
 
 /// Prints and then acknowledges one batch after the other.
-pub(super) async fn run(receive: &Receive, target: &Target, format: Format) -> anyhow::Result<()> {
+pub(super) async fn run(receive: &ReceiveArguments, target: &Target, format: Format) -> anyhow::Result<()> {
     let client = target.messaging().await?;
     let mut printed = Printed { rows: Rows::new(format), messages: 0, ack_error: None };
     let result = receive_all(&client, receive, &mut printed).await;
@@ -76,7 +76,11 @@ pub(super) async fn run(receive: &Receive, target: &Target, format: Format) -> a
     printed.ack_error.map_or(Ok(()), Err)
 }
 
-async fn receive_all(client: &Client, receive: &Receive, printed: &mut Printed) -> anyhow::Result<()> {
+async fn receive_all(
+    client: &Client,
+    receive: &ReceiveArguments,
+    printed: &mut Printed,
+) -> anyhow::Result<()> {
     let queues = route(client, &receive.topic).await?;
     let until = Instant::now() + Duration::from_secs(receive.wait);
     // Each broker group is asked at least once, even with `--wait 0`.
@@ -99,7 +103,7 @@ async fn receive_all(client: &Client, receive: &Receive, printed: &mut Printed) 
 /// Makes one call that waits for at most `poll`. Returns false if there was no message.
 async fn receive_once(
     client: &Client,
-    receive: &Receive,
+    receive: &ReceiveArguments,
     queue: &MessageQueue,
     poll: Duration,
     printed: &mut Printed,

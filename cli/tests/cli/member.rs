@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use mainstay_broker::{Broker, Ports};
-use mainstay_node::config::{BrokerGroup, Member, ReplicationMode};
+use mainstay_node::config::{BrokerGroup, MemberConfig, ReplicationMode};
 use mainstay_proto::control::control_client::ControlClient;
 use mainstay_proto::control::{AdoptMembershipRequest, OrderResponse};
 use mainstay_record::{GroupId, NodeId};
@@ -61,11 +61,10 @@ impl Cluster {
         // The first broker leads throughout, however slow the machine is.
         config.replication.lease = TIMEOUT;
         (config.replication.election_min, config.replication.election_max) = (TIMEOUT, 2 * TIMEOUT);
-        let members = self
-            .internal
-            .iter()
-            .enumerate()
-            .map(|(number, address)| Member { name: format!("trio-{number}"), address: address.to_string() });
+        let members = self.internal.iter().enumerate().map(|(number, address)| MemberConfig {
+            name: format!("trio-{number}"),
+            address: address.to_string(),
+        });
         let address = "trio.test:8081".to_owned();
         config.groups = vec![BrokerGroup {
             id: GroupId::METADATA,

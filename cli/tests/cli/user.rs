@@ -4,13 +4,13 @@ use std::path::Path;
 use std::process::Output;
 
 use mainstay_messaging::{UserName, UserSecret};
-use mainstay_node::config::{Administrator, Auth};
+use mainstay_node::config::{Administrator, AuthConfig};
 
 use crate::server::{Server, json};
 
 async fn start() -> Server {
     let (name, secret) = (UserName::new("admin").unwrap(), UserSecret::new("admin-secret").unwrap());
-    let auth = Auth { admin: Some(Administrator { name, secret }.into()), ..Auth::default() };
+    let auth = AuthConfig { admin: Some(Administrator { name, secret }.into()), ..AuthConfig::default() };
     Server::start_with(|config| config.auth = Some(auth)).await
 }
 

@@ -139,10 +139,10 @@ pub(crate) enum Goal {
 
 /// A table in Markdown. Each row has a value and its reference from every round.
 #[derive(Debug, Default)]
-pub(crate) struct Comparison(Vec<Row>);
+pub(crate) struct Comparison(Vec<CostRow>);
 
 #[derive(Debug)]
-struct Row {
+struct CostRow {
     title: String,
     goal: Goal,
     rounds: Vec<[f64; 2]>,
@@ -152,18 +152,18 @@ impl Comparison {
     pub(crate) fn add(&mut self, title: &str, goal: Goal, value_and_reference: [f64; 2]) {
         match self.0.iter_mut().find(|row| row.title == title) {
             Some(row) => row.rounds.push(value_and_reference),
-            None => self.0.push(Row { title: title.to_owned(), goal, rounds: vec![value_and_reference] }),
+            None => self.0.push(CostRow { title: title.to_owned(), goal, rounds: vec![value_and_reference] }),
         }
     }
 
     /// The table with these names of the two sides. It shows medians, and the range of the rounds' ratios.
     pub(crate) fn render(&self, [measured, reference]: [&str; 2]) -> String {
         let heading = format!("| | {measured} | {reference} | ratio (range) | goal |\n|-|-|-|-|-|\n");
-        self.0.iter().map(Row::render).fold(heading, |table, row| table + &row)
+        self.0.iter().map(CostRow::render).fold(heading, |table, row| table + &row)
     }
 }
 
-impl Row {
+impl CostRow {
     fn render(&self) -> String {
         let column = |value: fn(&[f64; 2]) -> f64| self.rounds.iter().map(value).collect::<Vec<_>>();
         let ratios = column(|[value, reference]| value / reference);

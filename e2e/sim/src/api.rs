@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use mainstay_crds::cluster::Mode;
+use mainstay_crds::cluster::SpecMode;
 use mainstay_crds::{BrokerGroup, BrokerGroupSpec};
 use mainstay_operator::group::decide::observed::{Pod, PodState};
-use mainstay_operator::group::host::{self, Answer, CallError, Revision};
+use mainstay_operator::group::host::{self, HostError, HostResponse, StatefulSetRevision};
 use mainstay_operator::leader_election::ObservedLease;
 
 use crate::plan::{Kind, Plan};
@@ -32,7 +32,7 @@ pub(crate) enum OperatorReply {
     /// `None` after a conflict.
     LeaseWritten(Option<ObservedLease>),
     /// The answer to a call of the group reconciler.
-    Group(Result<Answer, CallError>),
+    Group(Result<HostResponse, HostError>),
 }
 
 #[derive(Debug)]
@@ -136,51 +136,53 @@ impl Api {
         })
     }
 
-    fn answer(&mut self, request: host::ApiRequest) -> Result<Answer, CallError> {
+    fn answer(&mut self, request: host::ApiRequest) -> Result<HostResponse, HostError> {
         match request {
-            host::ApiRequest::ReadGroup => Ok(Answer::Group(Box::new(self.group.clone()))),
+            host::ApiRequest::ReadGroup => Ok(HostResponse::Group(Box::new(self.group.clone()))),
             host::ApiRequest::WriteStatus(wanted) => {
                 if wanted.metadata.resource_version != self.group.metadata.resource_version {
-                    return Err(CallError::Conflict);
+                    return Err(HostError::Conflict);
                 }
                 self.next_version();
                 self.group.status = wanted.status;
-                Ok(Answer::Group(Box::new(self.group.clone())))
+                Ok(HostResponse::Group(Box::new(self.group.clone())))
             }
             // The pods themselves know whether they are outdated.
             host::ApiRequest::ReadRevision => {
                 let (generation, name) = (Some(1), "newest".to_owned());
-                Ok(Answer::Revision(Some(Revision {
+                Ok(HostResponse::Revision(Some(StatefulSetRevision {
                     generation,
                     name,
                     equal: Vec::new(),
                     outdated_claims: Vec::new(),
                 })))
             }
-            host::ApiRequest::ReadFailure(_) => Ok(Answer::Failure(None)),
-            host::ApiRequest::ReadNodes(_) => Ok(Answer::Stranded(Vec::new())),
+            host::ApiRequest::ReadFailure(_) => Ok(HostResponse::Failure(None)),
+            host::ApiRequest::ReadNodes(_) => Ok(HostResponse::Stranded(Vec::new())),
             // There are no PodDisruptionBudgets.
             host::ApiRequest::EvictPod { name, uid } | host::ApiRequest::DeletePod { name, uid } => {
                 self.pod(&name, &uid)?.deleting = true;
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
             host::ApiRequest::LabelPod { name, uid, role, routable } => {
                 let pod = self.pod(&name, &uid)?;
                 pod.routable = routable;
                 pod.role_label = role.map(str::to_owned).or(pod.role_label.take());
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
             // All volumes have the same storage class.
-            host::ApiRequest::DeleteClaim { .. } => Err(CallError::NotFound),
+            host::ApiRequest::DeleteClaim { .. } => Err(HostError::NotFound),
             // Simulated clients use no Services.
-            host::ApiRequest::MarkNotReady { .. } | host::ApiRequest::WriteEvent { .. } => Ok(Answer::Done),
+            host::ApiRequest::MarkNotReady { .. } | host::ApiRequest::WriteEvent { .. } => {
+                Ok(HostResponse::Done)
+            }
         }
     }
 
     /// The pod, if it still has this uid.
-    fn pod(&mut self, name: &str, uid: &str) -> Result<&mut Pod, CallError> {
+    fn pod(&mut self, name: &str, uid: &str) -> Result<&mut Pod, HostError> {
         let pod = member_of(name).and_then(|member| self.pods.get_mut(member));
-        pod.filter(|pod| pod.uid == uid).ok_or(CallError::Conflict)
+        pod.filter(|pod| pod.uid == uid).ok_or(HostError::Conflict)
     }
 }
 
@@ -189,11 +191,11 @@ pub(crate) fn member_of(pod: &str) -> Option<usize> {
     pod.rsplit('-').next()?.parse().ok()
 }
 
-pub(crate) fn spec_mode(kind: Kind) -> Mode {
+pub(crate) fn spec_mode(kind: Kind) -> SpecMode {
     match kind {
-        Kind::Single => Mode::None,
-        Kind::Async => Mode::Async,
-        Kind::Sync => Mode::Sync,
-        Kind::Raft => Mode::Raft,
+        Kind::Single => SpecMode::None,
+        Kind::Async => SpecMode::Async,
+        Kind::Sync => SpecMode::Sync,
+        Kind::Raft => SpecMode::Raft,
     }
 }

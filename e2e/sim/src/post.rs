@@ -30,7 +30,7 @@ pub(crate) struct MetadataWatch {
 pub(crate) type WatchAnswer = Result<Option<Metadata>, String>;
 
 #[derive(Debug)]
-pub(crate) enum Call {
+pub(crate) enum MetadataCall {
     Watch(MetadataWatch),
     Answer { to: Caller, answer: WatchAnswer },
 }
@@ -39,7 +39,7 @@ pub(crate) enum Call {
 #[derive(Debug, Clone)]
 pub(crate) struct Post {
     /// Calls on their way, with their receivers and arrival times.
-    calls: Rc<RefCell<Vec<(GroupId, Time, Call)>>>,
+    calls: Rc<RefCell<Vec<(GroupId, Time, MetadataCall)>>>,
     /// The number of groups whose run has not ended.
     running: Rc<Cell<u32>>,
 }
@@ -57,12 +57,12 @@ impl Post {
         self.running.get() > 0
     }
 
-    pub(crate) fn send(&self, to: GroupId, at: Time, call: Call) {
+    pub(crate) fn send(&self, to: GroupId, at: Time, call: MetadataCall) {
         self.calls.borrow_mut().push((to, at, call));
     }
 
     /// The calls for this group, in the order in which they were sent.
-    pub(crate) fn take(&self, group: GroupId) -> Vec<(Time, Call)> {
+    pub(crate) fn take(&self, group: GroupId) -> Vec<(Time, MetadataCall)> {
         let mut calls = self.calls.borrow_mut();
         calls.extract_if(.., |(to, ..)| *to == group).map(|(_, at, call)| (at, call)).collect()
     }

@@ -1,7 +1,7 @@
 //! Carries out the actions of administrators. They need no spec, so they also work while that is refused or paused.
 //!
-//! Invariant: a hibernation stops no pod before its group has forgotten the leader, and ends only when all pods are gone.
-//! A leader on record would count as lost afterwards.
+//! Invariant: a hibernation stops no pod before its group has forgotten the leader, and ends only when all pods are
+//! gone. A leader on record would count as lost afterwards.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
@@ -19,7 +19,7 @@ use tracing::{debug, info};
 use super::{
     apply::{self, ApplyError, apply_or_delete},
     resources::{Identity, actions::Actions, objects::Kind},
-    status::Refusal,
+    status::SpecRefusal,
 };
 use crate::names;
 
@@ -30,7 +30,7 @@ pub(super) async fn apply(
     mut actions: Actions,
     groups: &[BrokerGroup],
     pods: &[Pod],
-) -> Result<Option<Refusal>, ApplyError> {
+) -> Result<Option<SpecRefusal>, ApplyError> {
     if !pods.is_empty() && groups.iter().any(|group| group.spec.actions.activity == Activity::Hibernated) {
         actions.activity = Activity::Hibernated;
     }
@@ -54,7 +54,7 @@ pub(super) async fn apply(
             (reason::HIBERNATED, format!("the brokers {state} because of {HIBERNATED}; their volumes stay"))
         }
     };
-    Ok(Some(Refusal { reason, message }))
+    Ok(Some(SpecRefusal { reason, message }))
 }
 
 async fn stop_brokers(

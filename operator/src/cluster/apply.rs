@@ -20,7 +20,7 @@ use super::{
     resources::{
         FieldError, Identity, Plan,
         config_map::Configuration,
-        members::Members,
+        members::GroupPods,
         objects::{self, Kind, Object},
         revisions::Unobserved,
         workload::{self, Existing},
@@ -65,7 +65,7 @@ const MAX_CONFLICTS: u32 = 5;
 pub struct AppliedGroup {
     /// Generation of its StatefulSet.
     pub generation: Option<i64>,
-    pub members: Members,
+    pub members: GroupPods,
     pub stateful_set: Existing,
 }
 

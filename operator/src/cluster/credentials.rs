@@ -20,14 +20,14 @@ use super::{
     certificate::{CertificateSecrets, Rotation, RotationEvent},
     resources::{Identity, credentials::MountedCredentials, objects::Kind},
     secrets,
-    status::Refusal,
+    status::SpecRefusal,
 };
-use crate::{group::credentials::Credentials, names};
+use crate::{group::credentials::ControlCredentials, names};
 
 /// The credentials of one cluster, and what is needed to keep them.
 #[derive(Default)]
 pub(super) struct ClusterCredentials {
-    pub(super) own: Credentials,
+    pub(super) own: ControlCredentials,
     /// Those of existing and planned pods.
     in_use: Vec<MountedCredentials>,
     /// From the last valid spec.
@@ -75,7 +75,7 @@ impl ClusterCredentials {
     }
 
     /// Reports a change from one kind of credentials to the other while it is under way.
-    pub(super) fn pending(&self) -> Option<Refusal> {
+    pub(super) fn pending(&self) -> Option<SpecRefusal> {
         let message = match &self.obstacle {
             Some(why) => format!("mutual TLS is not in use yet: {why}"),
             None if self.in_use.contains(&MountedCredentials::Both) => {
@@ -83,7 +83,7 @@ impl ClusterCredentials {
             }
             None => return None,
         };
-        Some(Refusal { reason: reason::ROLLING_OUT, message })
+        Some(SpecRefusal { reason: reason::ROLLING_OUT, message })
     }
 
     /// Creates or restores the Secrets, and goes on with a rotation. `loaded` has each broker with the revision of its

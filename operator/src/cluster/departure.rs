@@ -3,7 +3,7 @@
 //! one.
 //!
 //! Invariant: a group is deleted only if it never had a volume, or if it has no needed message after every broker has
-//! known for [`crate::context::Settings::route_lifetime`] that it takes no new ones.
+//! known for [`crate::context::OperatorSettings::route_lifetime`] that it takes no new ones.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::{
@@ -24,7 +24,7 @@ use super::{
         groups::{departure, group_of, has_formed},
         objects::Kind,
     },
-    status::Refusal,
+    status::SpecRefusal,
     volumes,
 };
 use crate::{
@@ -45,7 +45,7 @@ pub(super) struct Removal<'a> {
 }
 
 /// The text for the status, after a step or instead of one.
-type Progress = Result<&'static str, String>;
+type DepartureProgress = Result<&'static str, String>;
 
 impl Removal<'_> {
     /// Takes the next step for the last group, and says what it waits for. `unrouted_since` is kept between calls.
@@ -53,7 +53,7 @@ impl Removal<'_> {
         &self,
         last: Option<&BrokerGroup>,
         unrouted_since: &mut Option<Instant>,
-    ) -> Option<Refusal> {
+    ) -> Option<SpecRefusal> {
         let is_surplus = self.plan.groups > self.plan.spec.groups.unsigned_abs();
         if !matches!(self.plan.departure, Some((_, Departure::Unrouted))) {
             *unrouted_since = None;
@@ -65,7 +65,7 @@ impl Removal<'_> {
         };
         let name = names::group(&self.plan.identity.name, id);
         let message = format!("{name} is being removed: {}", progress.map_or_else(|why| why, str::to_owned));
-        Some(Refusal { reason: reason::SCALING, message })
+        Some(SpecRefusal { reason: reason::SCALING, message })
     }
 
     async fn step(
@@ -73,7 +73,7 @@ impl Removal<'_> {
         group: &BrokerGroup,
         is_surplus: bool,
         unrouted_since: &mut Option<Instant>,
-    ) -> Progress {
+    ) -> DepartureProgress {
         match departure(group) {
             // A volume has come at the last moment, so its brokers may have taken messages.
             Some(Departure::Deleting) if !has_formed(group) && !self.has_never_run(group) => {
@@ -144,7 +144,7 @@ impl Removal<'_> {
         self.brokers.backlog(leader, &ip).await.map_err(|error| format!("{leader}: {error}"))
     }
 
-    async fn record(&self, group: &BrokerGroup, next: Option<Departure>) -> Progress {
+    async fn record(&self, group: &BrokerGroup, next: Option<Departure>) -> DepartureProgress {
         if !self.context.active_lease.is_held() {
             return Err("this operator is not active any more".to_owned());
         }

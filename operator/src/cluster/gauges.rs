@@ -11,7 +11,7 @@ use rustls_pki_types::UnixTime;
 use super::status::ObservedGroup;
 use crate::{
     context::Context,
-    group::{credentials::Credentials, decide::status::signed},
+    group::{credentials::ControlCredentials, decide::status::signed},
     verdicts::Shown,
 };
 
@@ -21,7 +21,7 @@ pub(super) async fn show(
     context: &Context,
     cluster: &DynamicObject,
     groups: &[ObservedGroup],
-    credentials: &Credentials,
+    credentials: &ControlCredentials,
 ) -> Shown {
     let outdated: Vec<_> =
         groups.iter().filter_map(|group| Some((group.id, outdated_brokers(group)?))).collect();

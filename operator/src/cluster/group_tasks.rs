@@ -10,14 +10,14 @@ use tracing::Instrument;
 
 use super::{
     apply::AppliedGroups,
-    resources::{groups::departure, members::Members},
+    resources::{groups::departure, members::GroupPods},
     status::ObservedGroup,
 };
 use crate::{
     context::Context,
     group::{
-        credentials::Credentials,
-        decide::observed::{Member, Report},
+        credentials::ControlCredentials,
+        decide::observed::{ObservedMember, Report},
         pods::PodCache,
         reconciler::Observation,
         task,
@@ -45,7 +45,12 @@ impl GroupTasks {
     }
 
     /// Starts a reconciler for every new group, and stops those of groups that are deleted.
-    pub(super) fn sync(&mut self, mut found: Vec<BrokerGroup>, context: &Context, credentials: &Credentials) {
+    pub(super) fn sync(
+        &mut self,
+        mut found: Vec<BrokerGroup>,
+        context: &Context,
+        credentials: &ControlCredentials,
+    ) {
         found.retain(|group| departure(group) != Some(Departure::Deleting));
         self.tasks.retain(|_, task| {
             let exists = found.iter().any(|group| group.uid() == task.group.uid());
@@ -87,7 +92,7 @@ impl GroupTasks {
     pub(super) fn reports(&self, group: u32) -> Result<Vec<(String, Report)>, String> {
         let observation = self.tasks.get(&group).and_then(|task| task.observation.borrow().clone());
         let observation = observation.ok_or_else(|| format!("group {group} has not been observed yet"))?;
-        let report = |member: &Member| match &member.report {
+        let report = |member: &ObservedMember| match &member.report {
             Some(report) => Ok((member.name.clone(), report.clone())),
             None => Err(format!("{} does not answer", member.name)),
         };
@@ -129,7 +134,7 @@ impl GroupTasks {
         self.tasks.iter().any(|(id, task)| {
             applied.get(id).zip(task.observation.borrow().as_ref()).is_some_and(|(applied, observation)| {
                 applied.members
-                    != Members::new(task.group.spec.replicas, Some(&observation.observed.recorded))
+                    != GroupPods::new(task.group.spec.replicas, Some(&observation.observed.recorded))
             })
         })
     }

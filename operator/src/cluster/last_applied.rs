@@ -17,12 +17,12 @@ pub const MAX_AGE: Duration = Duration::from_secs(50);
 /// The objects of one cluster that are known to be as the operator wants them.
 #[derive(Debug)]
 pub struct LastApplied {
-    outcomes: HashSet<Outcome>,
+    outcomes: HashSet<AppliedManifest>,
     since: Instant,
 }
 
 /// An applied manifest, and the resource version that its object had afterwards.
-type Outcome = (Value, Option<String>);
+type AppliedManifest = (Value, Option<String>);
 
 impl Default for LastApplied {
     fn default() -> Self {
@@ -52,6 +52,6 @@ impl LastApplied {
     }
 }
 
-fn outcome(wanted: &Object, stored: &DynamicObject) -> Outcome {
+fn outcome(wanted: &Object, stored: &DynamicObject) -> AppliedManifest {
     (wanted.body.clone(), stored.resource_version())
 }

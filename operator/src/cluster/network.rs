@@ -9,7 +9,7 @@ use super::{
     apply::{ApplyError, apply_or_delete},
     refusals,
     resources::{Plan, external, network_policy, objects::Kind},
-    status::Refusal,
+    status::SpecRefusal,
 };
 use crate::{context::Context, names};
 
@@ -21,9 +21,9 @@ pub(super) async fn apply(
     existing: &[BrokerGroup],
     pods: &[Pod],
     are_new: Result<(), String>,
-) -> Option<Refusal> {
+) -> Option<SpecRefusal> {
     let begins = plan.spec.external.is_some() && !pods.is_empty() && !pods.iter().any(external::has_port);
-    let obstacle = are_new.err().filter(|_| begins).map(|why| Refusal {
+    let obstacle = are_new.err().filter(|_| begins).map(|why| SpecRefusal {
         reason: reason::NO_EXTERNAL_ADDRESS,
         message: format!("spec.external is not in force yet: {why}"),
     });
@@ -54,9 +54,9 @@ async fn apply_service(context: &Context, plan: &mut Plan, group: u32) -> Result
     Ok(())
 }
 
-fn missing_address(plan: &Plan) -> Option<Refusal> {
+fn missing_address(plan: &Plan) -> Option<SpecRefusal> {
     plan.spec.external.as_ref()?;
     let group = (0..plan.groups).find(|group| !plan.external_addresses.contains_key(group))?;
     let message = format!("Service {} has no load balancer yet", names::external(&plan.identity.name, group));
-    Some(Refusal { reason: reason::NO_EXTERNAL_ADDRESS, message })
+    Some(SpecRefusal { reason: reason::NO_EXTERNAL_ADDRESS, message })
 }

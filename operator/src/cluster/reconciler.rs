@@ -30,14 +30,14 @@ use super::{
     resources::{FieldError, Identity, Plan, actions::Actions, groups::ExistingGroups, read_spec},
     running::WatchedCluster,
     secrets,
-    status::{self, ObservedGroup, Refusal},
+    status::{self, ObservedGroup, SpecRefusal},
     storage_class, volumes,
 };
 use crate::{
     api_error::brief,
     context::Context,
     events,
-    group::{brokers::Brokers, credentials::Credentials, pods::PodCache},
+    group::{brokers::Brokers, credentials::ControlCredentials, pods::PodCache},
     names,
     verdicts::Shown,
 };
@@ -60,7 +60,7 @@ pub(super) async fn run(
     context: Context,
     cluster: Arc<WatchedCluster>,
     pods: PodCache,
-    credentials: Credentials,
+    credentials: ControlCredentials,
     stop: CancellationToken,
 ) {
     let mut reconciler = ClusterReconciler::new(&context, pods, stop.child_token());
@@ -77,7 +77,7 @@ struct Applied {
     administrator_secret: Option<String>,
     groups: AppliedGroups,
     /// A change of several steps that is not complete yet.
-    pending: Option<Refusal>,
+    pending: Option<SpecRefusal>,
     /// Some claims may not have the owner yet that `whenDeleted` asks for.
     owners_pending: bool,
 }
@@ -92,7 +92,7 @@ struct ClusterReconciler<'a> {
     reconciled: Option<(Option<i64>, Result<Actions, FieldError>)>,
     applied: Option<Applied>,
     last_applied: LastApplied,
-    refusal: Option<Refusal>,
+    refusal: Option<SpecRefusal>,
     started: Instant,
     /// Generation and message of the refusal for which an event was written.
     reported_refusal: Option<(Option<i64>, String)>,
@@ -176,7 +176,7 @@ impl<'a> ClusterReconciler<'a> {
     }
 
     /// Applies the spec if it is valid. Existing groups are reconciled either way.
-    async fn reconcile(&mut self, object: &DynamicObject) -> Option<Refusal> {
+    async fn reconcile(&mut self, object: &DynamicObject) -> Option<SpecRefusal> {
         let refusal = match self.apply_spec(object).await {
             Ok((applied, missing)) => {
                 self.applied = Some(applied);
@@ -198,7 +198,10 @@ impl<'a> ClusterReconciler<'a> {
     }
 
     /// Returns what was applied, and what of the spec is not in force yet nevertheless.
-    async fn apply_spec(&mut self, object: &DynamicObject) -> Result<(Applied, Option<Refusal>), Refusal> {
+    async fn apply_spec(
+        &mut self,
+        object: &DynamicObject,
+    ) -> Result<(Applied, Option<SpecRefusal>), SpecRefusal> {
         let (context, identity) = (self.context, identity(object));
         let client = &context.client;
         let pods = list_pods(context, &identity).await.map_err(unlisted)?;
@@ -215,7 +218,7 @@ impl<'a> ClusterReconciler<'a> {
         let obstacle =
             self.groups.check_versions(&existing, |report| report.addresses_revision.is_some()).err();
         plan.continue_groups(&ExistingGroups::new(&existing, &claims), obstacle.is_none())
-            .map_err(|error| Refusal { reason: reason::IMMUTABLE_FIELD, message: error.to_string() })?;
+            .map_err(|error| SpecRefusal { reason: reason::IMMUTABLE_FIELD, message: error.to_string() })?;
         let know_tls = self.groups.check_versions(&existing, |report| report.certificate_revision.is_some());
         plan.credentials = self.credentials.plan(&plan.spec.internal, know_tls);
         let know_external = self.groups.check_versions(&existing, |report| report.knows_external);
@@ -267,7 +270,7 @@ impl<'a> ClusterReconciler<'a> {
         Ok(groups)
     }
 
-    fn pending(&self) -> Option<&Refusal> {
+    fn pending(&self) -> Option<&SpecRefusal> {
         self.applied.as_ref()?.pending.as_ref()
     }
 

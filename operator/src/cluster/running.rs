@@ -24,7 +24,7 @@ use tracing::{Instrument, error_span, info};
 use super::reconciler;
 use crate::{
     context::Context,
-    group::{brokers::Brokers, credentials::Credentials, pods::PodCache},
+    group::{brokers::Brokers, credentials::ControlCredentials, pods::PodCache},
 };
 
 type ClusterRef = ObjectRef<DynamicObject>;
@@ -101,7 +101,7 @@ impl RunningClusters {
             uid: object.uid(),
             changed: Notify::new(),
         });
-        let (credentials, stop) = (Credentials::default(), self.stop.child_token());
+        let (credentials, stop) = (ControlCredentials::default(), self.stop.child_token());
         let brokers = Arc::new(Brokers::new(credentials.clone(), self.context.settings.control_port));
         let (context, pods) = (self.context.clone(), self.pods.clone());
         // `kubectl mainstay report` finds the lines of a namespace by this span, so it exists at every log level.

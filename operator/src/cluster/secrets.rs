@@ -15,10 +15,10 @@ use super::{
     ownership::Owner,
     resources::{
         FieldError, Identity, Plan,
-        secrets::{self, AdministratorSecret, Data, Purpose},
+        secrets::{self, AdministratorSecret, Data, SecretPurpose},
     },
 };
-use crate::{group::credentials::Tokens, names};
+use crate::{group::credentials::ControlTokens, names};
 
 /// Checks every Secret that the spec names, and creates the operator's own if they do not exist. Returns the name of
 /// the administrator's Secret if this call created it.
@@ -28,11 +28,11 @@ use crate::{group::credentials::Tokens, names};
 pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, ApplyError> {
     let api: Api<Secret> = Api::namespaced(client.clone(), &plan.identity.namespace);
     if let Some(tls) = &plan.spec.tls {
-        check_named(&api, Purpose::Certificate, "spec.tls.secretName", &tls.secret_name).await?;
+        check_named(&api, SecretPurpose::Certificate, "spec.tls.secretName", &tls.secret_name).await?;
     }
     let administrator = plan.administrator_secret();
     if let Some(AdministratorSecret::FromSpec(name)) = &administrator {
-        check_named(&api, Purpose::Administrator, "spec.auth.administrator.secretName", name).await?;
+        check_named(&api, SecretPurpose::Administrator, "spec.auth.administrator.secretName", name).await?;
     }
     let Some(AdministratorSecret::Generated(name)) = administrator else { return Ok(None) };
     let Some(found) = api.get_opt(&name).await.map_err(|error| failed(&name, error))? else {
@@ -47,7 +47,7 @@ pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, Appl
         return Ok(Some(name));
     };
     let data = adopt(client, &plan.identity, found).await?.data.unwrap_or_default();
-    secrets::check(Purpose::Administrator, "spec.auth.administrator", &name, &data)?;
+    secrets::check(SecretPurpose::Administrator, "spec.auth.administrator", &name, &data)?;
     Ok(None)
 }
 
@@ -60,7 +60,7 @@ pub async fn ensure(client: &Client, plan: &Plan) -> Result<Option<String>, Appl
 pub async fn keep_token(
     client: &Client,
     identity: &Identity,
-    tokens: &Tokens,
+    tokens: &ControlTokens,
 ) -> Result<Option<Secret>, ApplyError> {
     let api: Api<Secret> = Api::namespaced(client.clone(), &identity.namespace);
     let name = names::secret(&identity.name);
@@ -97,7 +97,12 @@ pub(super) async fn adopt(client: &Client, identity: &Identity, found: Secret) -
 }
 
 /// Checks a Secret that the spec names.
-async fn check_named(api: &Api<Secret>, purpose: Purpose, field: &str, name: &str) -> Result<(), ApplyError> {
+async fn check_named(
+    api: &Api<Secret>,
+    purpose: SecretPurpose,
+    field: &str,
+    name: &str,
+) -> Result<(), ApplyError> {
     let found = api.get_opt(name).await.map_err(|error| failed(name, error))?;
     let found = found.ok_or_else(|| secrets::missing(field, name))?;
     Ok(secrets::check(purpose, field, name, &found.data.unwrap_or_default())?)

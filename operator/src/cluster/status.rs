@@ -3,7 +3,7 @@
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Condition, jiff::Timestamp};
 use mainstay_crds::{
     BrokerClusterStatus, BrokerGroupStatus,
-    cluster::{GroupSummary, Mode},
+    cluster::{GroupSummary, SpecMode},
     condition::{self, reason},
     group::Departure,
 };
@@ -11,7 +11,7 @@ use mainstay_crds::{
 use crate::{
     group::{
         decide::{
-            observed::Member,
+            observed::ObservedMember,
             status::{ConditionUpdate, conditions},
         },
         reconciler::Observation,
@@ -21,7 +21,7 @@ use crate::{
 
 /// Why the spec is not in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct SpecRefusal {
     pub reason: &'static str,
     pub message: String,
 }
@@ -31,7 +31,7 @@ pub struct Refusal {
 pub struct ObservedGroup {
     pub id: i32,
     pub name: String,
-    pub mode: Mode,
+    pub mode: SpecMode,
     pub replicas: i32,
     pub external_address: Option<String>,
     pub observation: Option<Observation>,
@@ -53,7 +53,7 @@ impl ObservedGroup {
     }
 
     /// The replication mode in force.
-    fn mode(&self) -> Mode {
+    fn mode(&self) -> SpecMode {
         let voters = self.status().and_then(|status| status.voters.as_ref());
         voters.map_or(self.mode, |voters| voters.mode)
     }
@@ -71,7 +71,7 @@ impl ObservedGroup {
     }
 }
 
-fn count<'a>(members: impl Iterator<Item = &'a Member>) -> i32 {
+fn count<'a>(members: impl Iterator<Item = &'a ObservedMember>) -> i32 {
     i32::try_from(members.count()).unwrap_or(i32::MAX)
 }
 
@@ -95,7 +95,7 @@ pub fn build(
     cluster: &str,
     generation: Option<i64>,
     groups: &[ObservedGroup],
-    refusal: Option<&Refusal>,
+    refusal: Option<&SpecRefusal>,
     administrator_secret: Option<String>,
     recorded: &BrokerClusterStatus,
     wall_clock: Timestamp,
@@ -162,7 +162,7 @@ fn summary(group: &ObservedGroup, recorded: &BrokerClusterStatus) -> GroupSummar
     }
 }
 
-fn ready_condition(groups: &[ObservedGroup], refusal: Option<&Refusal>) -> ConditionUpdate {
+fn ready_condition(groups: &[ObservedGroup], refusal: Option<&SpecRefusal>) -> ConditionUpdate {
     match refusal {
         Some(refusal) => {
             ConditionUpdate::new(condition::READY, false, refusal.reason, refusal.message.clone())

@@ -17,7 +17,7 @@ use tracing::info;
 use super::{
     apply::{self, AppliedGroups, ApplyError},
     resources::{Plan, groups::group_of, objects::Kind},
-    status::Refusal,
+    status::SpecRefusal,
     volumes,
 };
 use crate::names;
@@ -60,7 +60,7 @@ pub(super) fn pending(
     plan: &Plan,
     applied: &AppliedGroups,
     claims: &[PersistentVolumeClaim],
-) -> Option<Refusal> {
+) -> Option<SpecRefusal> {
     let object = applied.iter().find_map(|(id, group)| {
         if group.stateful_set.has_other_class(plan) {
             return Some(names::group(&plan.identity.name, *id));
@@ -69,7 +69,7 @@ pub(super) fn pending(
             .find(|claim| is_outdated(claim, group.stateful_set.target_class()))
             .map(ResourceExt::name_any)
     })?;
-    Some(Refusal {
+    Some(SpecRefusal {
         reason: reason::MOVING_VOLUMES,
         message: format!("{object} still has another storage class"),
     })

@@ -13,7 +13,7 @@ use tracing::info;
 use super::{
     ownership::Owner,
     resources::{Identity, Plan, groups::group_of, objects, quantity::bytes},
-    status::Refusal,
+    status::SpecRefusal,
 };
 use crate::{api_error, names};
 
@@ -70,7 +70,11 @@ pub(super) fn are_awaited(plan: &Plan, claims: &[PersistentVolumeClaim]) -> bool
 }
 
 /// Asks for larger volumes where that is needed. Returns why a volume is not as large as the spec asks for.
-pub(super) async fn grow(client: &Client, plan: &Plan, claims: &[PersistentVolumeClaim]) -> Option<Refusal> {
+pub(super) async fn grow(
+    client: &Client,
+    plan: &Plan,
+    claims: &[PersistentVolumeClaim],
+) -> Option<SpecRefusal> {
     let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &plan.identity.namespace);
     let wanted = &plan.spec.storage.size;
     let mut missing = None;
@@ -95,19 +99,19 @@ pub(super) async fn grow(client: &Client, plan: &Plan, claims: &[PersistentVolum
     missing
 }
 
-fn refused(name: &str, wanted: &str, error: &kube::Error) -> Refusal {
+fn refused(name: &str, wanted: &str, error: &kube::Error) -> SpecRefusal {
     let why = api_error::brief(error);
     if api_error::is_unanswered(error) {
-        return Refusal {
+        return SpecRefusal {
             reason: reason::NOT_OBSERVED,
             message: format!("{name} is to grow to {wanted}: {why}"),
         };
     }
     let message = format!("{name} cannot grow to {wanted}, so storage.size may be taken back: {why}");
-    Refusal { reason: reason::VOLUMES_TOO_SMALL, message }
+    SpecRefusal { reason: reason::VOLUMES_TOO_SMALL, message }
 }
 
-fn growing(claim: &PersistentVolumeClaim, wanted: &str) -> Refusal {
+fn growing(claim: &PersistentVolumeClaim, wanted: &str) -> SpecRefusal {
     let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let reported =
         conditions.filter_map(|condition| condition.message.as_deref()).find(|text| !text.is_empty());
@@ -116,7 +120,7 @@ fn growing(claim: &PersistentVolumeClaim, wanted: &str) -> Refusal {
     if let Some(reported) = reported {
         message += &format!(": {reported}");
     }
-    Refusal { reason: reason::VOLUMES_TOO_SMALL, message }
+    SpecRefusal { reason: reason::VOLUMES_TOO_SMALL, message }
 }
 
 /// Whether the claim has no volume yet, and was not made for one with data.

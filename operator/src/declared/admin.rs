@@ -10,13 +10,13 @@ use mainstay_proto::{
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use super::{
-    declaration::{Declaration, Kind, Target},
+    declaration::{Declaration, DeclaredKind, DeclaredTarget},
     unavailable,
 };
 use crate::{
     cluster::{
         running::{RunningClusters, cluster_ref},
-        status::Refusal,
+        status::SpecRefusal,
     },
     group::{brokers::Brokers, decide::action::LEADER, pods},
     names,
@@ -26,20 +26,20 @@ use crate::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The admin API of one broker.
-pub(super) struct Admin {
+pub(super) struct BrokerAdmin {
     brokers: Arc<Brokers>,
     channel: Channel,
 }
 
-impl Admin {
+impl BrokerAdmin {
     /// Chooses a ready broker, if possible the leader. A pod on a lost node may still count as ready, but it soon loses
     /// the label of the leader.
-    pub(super) fn of(clusters: &RunningClusters, target: &Target) -> Result<Self, Refusal> {
-        let Target { namespace, cluster, .. } = target;
+    pub(super) fn of(clusters: &RunningClusters, target: &DeclaredTarget) -> Result<Self, SpecRefusal> {
+        let DeclaredTarget { namespace, cluster, .. } = target;
         let reference = cluster_ref(namespace, cluster);
         if !clusters.exists(&reference) {
             let message = format!("this namespace has no BrokerCluster {cluster}");
-            return Err(Refusal { reason: reason::CLUSTER_UNAVAILABLE, message });
+            return Err(SpecRefusal { reason: reason::CLUSTER_UNAVAILABLE, message });
         }
         let ready = (0..MAX_REPLICAS.unsigned_abs()).filter_map(|ordinal| {
             let name = names::pod(cluster, 0, ordinal);
@@ -56,7 +56,7 @@ impl Admin {
     }
 
     /// The version of the metadata that created or last changed it. `None` if the brokers do not have it.
-    pub(super) async fn revision(&self, declaration: &Declaration) -> Result<Option<u64>, Refusal> {
+    pub(super) async fn revision(&self, declaration: &Declaration) -> Result<Option<u64>, SpecRefusal> {
         let mut client = self.client();
         Ok(match declaration {
             Declaration::Topic(Topic { name, .. }) => {
@@ -78,7 +78,7 @@ impl Admin {
     }
 
     /// Creates it, or changes a user. The brokers refuse a topic or a consumer group that exists with other settings.
-    pub(super) async fn put(&self, declaration: &Declaration, exists: bool) -> Result<(), Refusal> {
+    pub(super) async fn put(&self, declaration: &Declaration, exists: bool) -> Result<(), SpecRefusal> {
         let mut client = self.client();
         let put = match declaration {
             Declaration::Topic(topic) => client
@@ -108,7 +108,7 @@ impl Admin {
     }
 
     /// Gives a user that exists these rights, and leaves it its key. A revoked right must end even without a Secret.
-    async fn change_rights(&self, User { name, rights, .. }: &User) -> Result<(), Refusal> {
+    async fn change_rights(&self, User { name, rights, .. }: &User) -> Result<(), SpecRefusal> {
         let mut client = self.client();
         let found = client.describe_user(self.request(DescribeUserRequest { name: name.clone() })).await;
         if if_found(found)?.and_then(|found| found.user).is_some_and(|found| found.rights != *rights) {
@@ -119,20 +119,24 @@ impl Admin {
     }
 
     /// Succeeds if the brokers do not have it, or could not have it under this name.
-    pub(super) async fn delete(&self, kind: Kind, name: &str) -> Result<(), Refusal> {
+    pub(super) async fn delete(&self, kind: DeclaredKind, name: &str) -> Result<(), SpecRefusal> {
         let (mut client, name) = (self.client(), name.to_owned());
         let deleted = match kind {
-            Kind::Topic => client.delete_topic(self.request(DeleteTopicRequest { name })).await.map(drop),
-            Kind::ConsumerGroup => {
+            DeclaredKind::Topic => {
+                client.delete_topic(self.request(DeleteTopicRequest { name })).await.map(drop)
+            }
+            DeclaredKind::ConsumerGroup => {
                 let delete = DeleteConsumerGroupRequest { name, with_dead_letters: false };
                 client.delete_consumer_group(self.request(delete)).await.map(drop)
             }
-            Kind::User => client.delete_user(self.request(DeleteUserRequest { name })).await.map(drop),
+            DeclaredKind::User => {
+                client.delete_user(self.request(DeleteUserRequest { name })).await.map(drop)
+            }
         };
         match deleted {
             Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(()),
             // The name is that of the administrator. No object can change that user, so there is nothing to undo.
-            Err(status) if status.code() == Code::FailedPrecondition && kind == Kind::User => Ok(()),
+            Err(status) if status.code() == Code::FailedPrecondition && kind == DeclaredKind::User => Ok(()),
             deleted => deleted.map_err(|status| refusal(&of_change(status))),
         }
     }
@@ -148,7 +152,7 @@ impl Admin {
     }
 }
 
-fn if_found<T>(answer: Result<Response<T>, Status>) -> Result<Option<T>, Refusal> {
+fn if_found<T>(answer: Result<Response<T>, Status>) -> Result<Option<T>, SpecRefusal> {
     match answer {
         Ok(found) => Ok(Some(found.into_inner())),
         Err(status) if status.code() == Code::NotFound => Ok(None),
@@ -156,10 +160,10 @@ fn if_found<T>(answer: Result<Response<T>, Status>) -> Result<Option<T>, Refusal
     }
 }
 
-fn refusal(status: &Status) -> Refusal {
+fn refusal(status: &Status) -> SpecRefusal {
     match status.code() {
         Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition => {
-            Refusal { reason: reason::REFUSED_BY_BROKER, message: status.message().to_owned() }
+            SpecRefusal { reason: reason::REFUSED_BY_BROKER, message: status.message().to_owned() }
         }
         _ => unavailable(status.message()),
     }

@@ -6,17 +6,17 @@ use kube::{
 };
 use mainstay_crds::{
     condition::reason,
-    declared::{ConsumerGroupSpec, Order, Start, TopicSpec, TopicType, UserSpec},
+    declared::{ConsumerGroupSpec, SpecOrder, Start, TopicSpec, TopicType, UserSpec},
 };
 use mainstay_proto::control::{self as wire, CustomizedRetry, RetryPolicy, retry_policy::Policy};
 use mainstay_record::parse_duration;
 use serde::de::DeserializeOwned;
 
 use super::password::Password;
-use crate::cluster::status::Refusal;
+use crate::cluster::status::SpecRefusal;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum DeclaredKind {
     Topic,
     ConsumerGroup,
     User,
@@ -24,7 +24,7 @@ pub(super) enum Kind {
 
 /// The fields that all three kinds have.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct DeclaredTarget {
     pub(super) namespace: String,
     pub(super) cluster: String,
     /// The name in the brokers.
@@ -39,7 +39,7 @@ pub(super) fn names(object: &DynamicObject) -> [&str; 3] {
     [metadata.namespace.as_deref(), spec["cluster"].as_str(), name].map(Option::unwrap_or_default)
 }
 
-impl Target {
+impl DeclaredTarget {
     pub(super) fn of(object: &DynamicObject) -> Self {
         let [namespace, cluster, name] = names(object).map(str::to_owned);
         Self {
@@ -55,7 +55,7 @@ pub(super) enum Declaration {
     Topic(wire::Topic),
     ConsumerGroup(wire::ConsumerGroup),
     /// A problem with the Secret does not hold up the rights.
-    User(wire::User, Result<Password, Refusal>),
+    User(wire::User, Result<Password, SpecRefusal>),
 }
 
 impl Declaration {
@@ -65,15 +65,15 @@ impl Declaration {
     /// When a field is not valid.
     pub(super) async fn read(
         client: &Client,
-        (kind, resource): (Kind, &ApiResource),
+        (kind, resource): (DeclaredKind, &ApiResource),
         object: &DynamicObject,
-        target: &Target,
-    ) -> Result<Self, Refusal> {
+        target: &DeclaredTarget,
+    ) -> Result<Self, SpecRefusal> {
         let name = target.name.clone();
         match kind {
-            Kind::Topic => Ok(Self::Topic(topic(name, &spec(object)?))),
-            Kind::ConsumerGroup => consumer_group(name, &spec(object)?).map(Self::ConsumerGroup),
-            Kind::User => {
+            DeclaredKind::Topic => Ok(Self::Topic(topic(name, &spec(object)?))),
+            DeclaredKind::ConsumerGroup => consumer_group(name, &spec(object)?).map(Self::ConsumerGroup),
+            DeclaredKind::User => {
                 let UserSpec { secret_name, admin, grants, .. } = spec(object)?;
                 let password = match secret_name {
                     Some(secret) => Password::read(client, target, secret).await,
@@ -95,12 +95,12 @@ impl Declaration {
     }
 }
 
-fn spec<T: DeserializeOwned>(object: &DynamicObject) -> Result<T, Refusal> {
+fn spec<T: DeserializeOwned>(object: &DynamicObject) -> Result<T, SpecRefusal> {
     serde_json::from_value(object.data["spec"].clone()).map_err(|error| invalid(format!("spec: {error}")))
 }
 
-fn invalid(message: String) -> Refusal {
-    Refusal { reason: reason::INVALID_SPEC, message }
+fn invalid(message: String) -> SpecRefusal {
+    SpecRefusal { reason: reason::INVALID_SPEC, message }
 }
 
 fn topic(name: String, spec: &TopicSpec) -> wire::Topic {
@@ -115,20 +115,20 @@ fn topic(name: String, spec: &TopicSpec) -> wire::Topic {
     wire::Topic { name, r#type: kind.into(), queues: spec.queues.unsigned_abs(), revision: 0 }
 }
 
-fn consumer_group(name: String, spec: &ConsumerGroupSpec) -> Result<wire::ConsumerGroup, Refusal> {
+fn consumer_group(name: String, spec: &ConsumerGroupSpec) -> Result<wire::ConsumerGroup, SpecRefusal> {
     let millis = |delay: &String| {
         let delay = parse_duration(delay).map_err(|error| invalid(format!("spec.retryDelays: {error}")))?;
         Ok(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
     };
-    let delays_ms = spec.retry_delays.iter().map(millis).collect::<Result<Vec<_>, Refusal>>()?;
+    let delays_ms = spec.retry_delays.iter().map(millis).collect::<Result<Vec<_>, SpecRefusal>>()?;
     let policy = (!delays_ms.is_empty()).then_some(Policy::Customized(CustomizedRetry { delays_ms }));
     let start = match spec.start {
         Start::Earliest => wire::StartPosition::Earliest,
         Start::Latest => wire::StartPosition::Latest,
     };
     let order = match spec.order {
-        Order::Concurrent => wire::DeliveryOrder::Concurrent,
-        Order::Fifo => wire::DeliveryOrder::InOrder,
+        SpecOrder::Concurrent => wire::DeliveryOrder::Concurrent,
+        SpecOrder::Fifo => wire::DeliveryOrder::InOrder,
     };
     Ok(wire::ConsumerGroup {
         name,

@@ -33,8 +33,8 @@ use serde_json::json;
 use tracing::{Instrument, error_span, info, warn};
 
 use self::{
-    admin::Admin,
-    declaration::{Declaration, Kind, Target},
+    admin::BrokerAdmin,
+    declaration::{Declaration, DeclaredKind, DeclaredTarget},
     rivals::Rivals,
 };
 use crate::{
@@ -42,7 +42,7 @@ use crate::{
     api_watch,
     cluster::{
         running::{RunningClusters, cluster_ref},
-        status::Refusal,
+        status::SpecRefusal,
     },
     context::Context,
     group::decide::status::{ConditionUpdate, conditions},
@@ -60,9 +60,9 @@ const FINALIZER: &str = "mainstay.dev/delete-in-brokers";
 pub(crate) async fn run(context: Context, namespace: Option<String>, clusters: Arc<RunningClusters>) {
     clusters.listed().await;
     let kinds = [
-        (Kind::Topic, Topic::api_resource()),
-        (Kind::ConsumerGroup, ConsumerGroup::api_resource()),
-        (Kind::User, User::api_resource()),
+        (DeclaredKind::Topic, Topic::api_resource()),
+        (DeclaredKind::ConsumerGroup, ConsumerGroup::api_resource()),
+        (DeclaredKind::User, User::api_resource()),
     ];
     let controllers =
         kinds.map(|kind| control(context.clone(), namespace.as_deref(), Arc::clone(&clusters), kind));
@@ -74,7 +74,7 @@ fn control(
     context: Context,
     namespace: Option<&str>,
     clusters: Arc<RunningClusters>,
-    (kind, resource): (Kind, ApiResource),
+    (kind, resource): (DeclaredKind, ApiResource),
 ) -> BoxFuture<'static, ()> {
     let writer = Writer::<DynamicObject>::new(resource.clone());
     let store = writer.as_reader();
@@ -110,7 +110,7 @@ fn control(
 struct Reconciler {
     context: Context,
     clusters: Arc<RunningClusters>,
-    kind: Kind,
+    kind: DeclaredKind,
     resource: ApiResource,
     rivals: Arc<Rivals>,
 }
@@ -118,7 +118,7 @@ struct Reconciler {
 impl Reconciler {
     async fn reconcile(&self, object: &DynamicObject) -> Result<Action, kube::Error> {
         let (target, has_finalizer) =
-            (Target::of(object), object.finalizers().iter().any(|name| name == FINALIZER));
+            (DeclaredTarget::of(object), object.finalizers().iter().any(|name| name == FINALIZER));
         let recorded: DeclaredStatus =
             serde_json::from_value(object.data["status"].clone()).unwrap_or_default();
         let mut status = recorded.clone();
@@ -170,10 +170,10 @@ impl Reconciler {
     async fn apply(
         &self,
         object: &DynamicObject,
-        target: &Target,
+        target: &DeclaredTarget,
         recorded: &DeclaredStatus,
         status: &mut DeclaredStatus,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), SpecRefusal> {
         // An earlier cluster with this name had other brokers. A status without a uid is from an older operator.
         let cluster_uid = self.clusters.uid(&cluster_ref(&target.namespace, &target.cluster));
         if status.cluster_uid.take_if(|known| Some(&*known) != cluster_uid.as_ref()).is_some() {
@@ -182,7 +182,7 @@ impl Reconciler {
         if let Some(owner) = self.rivals.of(object).into_iter().find(|rival| is_older(rival, object)) {
             let message =
                 format!("{} {} declares '{}' already", self.resource.kind, owner.name_any(), target.name);
-            return Err(Refusal { reason: reason::NAME_TAKEN, message });
+            return Err(SpecRefusal { reason: reason::NAME_TAKEN, message });
         }
         let declaration =
             Declaration::read(&self.context.client, (self.kind, &self.resource), object, target).await?;
@@ -190,7 +190,7 @@ impl Reconciler {
         let secret_version = declaration.password().map_or("", |password| &password.version);
         let revision = |in_brokers: u64| format!("{in_brokers}/{secret_version}");
         status.revision.take_if(|known| !known.ends_with(&format!("/{secret_version}")));
-        let admin = Admin::of(&self.clusters, target)?;
+        let admin = BrokerAdmin::of(&self.clusters, target)?;
         let found = admin.revision(&declaration).await?;
         status.cluster_uid = cluster_uid;
         if status.revision != found.map(revision)
@@ -214,9 +214,9 @@ impl Reconciler {
     async fn delete(
         &self,
         object: &DynamicObject,
-        target: &Target,
+        target: &DeclaredTarget,
         has_finalizer: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), SpecRefusal> {
         // A younger object may not be able to replace the key of a user, so the user is deleted and created again.
         let keeps_it = |rival: &Arc<DynamicObject>| !self.is_for_users() || is_older(rival, object);
         if !has_finalizer || !target.is_deleted_with_object || self.rivals.of(object).iter().any(keeps_it) {
@@ -225,7 +225,7 @@ impl Reconciler {
         // The cache may be outdated, and a deletion cannot be undone.
         let (api, name) = (self.api(object), object.name_any());
         let current = api.get_opt(&name).await.map_err(api_unavailable)?;
-        let is_wanted = |now: &DynamicObject| now.uid() == object.uid() && Target::of(now) == *target;
+        let is_wanted = |now: &DynamicObject| now.uid() == object.uid() && DeclaredTarget::of(now) == *target;
         if !current.as_ref().is_some_and(is_wanted) {
             return Ok(());
         }
@@ -236,7 +236,7 @@ impl Reconciler {
             );
             return Ok(());
         }
-        Admin::of(&self.clusters, target)?.delete(self.kind, &target.name).await?;
+        BrokerAdmin::of(&self.clusters, target)?.delete(self.kind, &target.name).await?;
         info!(
             kind = self.resource.kind,
             name = target.name,
@@ -249,10 +249,10 @@ impl Reconciler {
     /// In doubt, a user loses its access, while messages are kept. So a user has its finalizer from the start, and
     /// the others only once they were in force.
     fn is_for_users(&self) -> bool {
-        self.kind == Kind::User
+        self.kind == DeclaredKind::User
     }
 
-    async fn has_cluster(&self, target: &Target) -> Result<bool, Refusal> {
+    async fn has_cluster(&self, target: &DeclaredTarget) -> Result<bool, SpecRefusal> {
         let (client, resource) = (self.context.client.clone(), BrokerCluster::api_resource());
         let api: Api<DynamicObject> = Api::namespaced_with(client, &target.namespace, &resource);
         let found = api.get_opt(&target.cluster).await.map_err(api_unavailable)?;
@@ -301,10 +301,10 @@ fn ignore_outdated(written: Result<DynamicObject, kube::Error>) -> Result<(), ku
 }
 
 /// The API server did not answer, so the state of the object is unknown.
-fn api_unavailable(error: kube::Error) -> Refusal {
+fn api_unavailable(error: kube::Error) -> SpecRefusal {
     unavailable(brief(&error))
 }
 
-fn unavailable(why: impl std::fmt::Display) -> Refusal {
-    Refusal { reason: reason::UNREACHABLE, message: why.to_string() }
+fn unavailable(why: impl std::fmt::Display) -> SpecRefusal {
+    SpecRefusal { reason: reason::UNREACHABLE, message: why.to_string() }
 }

@@ -11,8 +11,10 @@ use kube::{
 use mainstay_crds::condition::reason;
 use mainstay_proto::control::UserSecret;
 
-use super::{api_unavailable, declaration::Target};
-use crate::cluster::{ownership::Owner, resources::secrets, secrets::random_credentials, status::Refusal};
+use super::{api_unavailable, declaration::DeclaredTarget};
+use crate::cluster::{
+    ownership::Owner, resources::secrets, secrets::random_credentials, status::SpecRefusal,
+};
 
 pub(super) struct Password {
     pub(super) key: UserSecret,
@@ -22,7 +24,11 @@ pub(super) struct Password {
 }
 
 impl Password {
-    pub(super) async fn read(client: &Client, target: &Target, name: String) -> Result<Self, Refusal> {
+    pub(super) async fn read(
+        client: &Client,
+        target: &DeclaredTarget,
+        name: String,
+    ) -> Result<Self, SpecRefusal> {
         let api: Api<Secret> = Api::namespaced(client.clone(), &target.namespace);
         let found = api.get_opt(&name).await.map_err(api_unavailable)?;
         Self::of(&found.ok_or_else(|| unusable(secrets::missing("spec.secretName", &name).to_string()))?)
@@ -31,10 +37,10 @@ impl Password {
     /// Reads the user's own Secret and adopts it, or creates it. Kubernetes deletes it with the `User`.
     pub(super) async fn generate(
         client: &Client,
-        target: &Target,
+        target: &DeclaredTarget,
         resource: &ApiResource,
         user: &DynamicObject,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, SpecRefusal> {
         let api: Api<Secret> = Api::namespaced(client.clone(), &target.namespace);
         let name = format!("{}-credentials", user.name_any());
         let owner = Owner::user(resource, user);
@@ -42,7 +48,7 @@ impl Password {
             if !owner.may_have(&found.metadata) {
                 let message =
                     format!("Secret {name} belongs to something else; to use it, name it in spec.secretName");
-                return Err(Refusal { reason: reason::NAME_TAKEN, message });
+                return Err(SpecRefusal { reason: reason::NAME_TAKEN, message });
             }
             return Self::of(&owner.adopt_secret(client, found).await);
         }
@@ -57,7 +63,7 @@ impl Password {
         Self::of(&api.create(&PostParams::default(), &secret).await.map_err(api_unavailable)?)
     }
 
-    fn of(secret: &Secret) -> Result<Self, Refusal> {
+    fn of(secret: &Secret) -> Result<Self, SpecRefusal> {
         let (name, data) = (secret.name_any(), secret.data.clone().unwrap_or_default());
         let text =
             secrets::password(&data).map_err(|problem| unusable(format!("Secret {name}: {problem}")))?;
@@ -66,6 +72,6 @@ impl Password {
     }
 }
 
-fn unusable(message: String) -> Refusal {
-    Refusal { reason: reason::SECRET_UNUSABLE, message }
+fn unusable(message: String) -> SpecRefusal {
+    SpecRefusal { reason: reason::SECRET_UNUSABLE, message }
 }

@@ -17,13 +17,13 @@ use kube::{
 use super::declaration::names;
 
 /// The names of the objects, by the namespace, the cluster and the name that they declare. Those three cannot change.
-type Index = HashMap<[String; 3], BTreeSet<String>>;
+type ObjectsByDeclaredName = HashMap<[String; 3], BTreeSet<String>>;
 
 /// An index of the store by declared name.
 pub(super) struct Rivals {
     store: Store<DynamicObject>,
     resource: ApiResource,
-    index: Mutex<Index>,
+    index: Mutex<ObjectsByDeclaredName>,
 }
 
 impl Rivals {
@@ -66,7 +66,7 @@ impl Rivals {
             .collect()
     }
 
-    fn index(&self) -> MutexGuard<'_, Index> {
+    fn index(&self) -> MutexGuard<'_, ObjectsByDeclaredName> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -75,6 +75,6 @@ fn key(object: &DynamicObject) -> [String; 3] {
     names(object).map(str::to_owned)
 }
 
-fn insert(index: &mut Index, object: &DynamicObject) {
+fn insert(index: &mut ObjectsByDeclaredName, object: &DynamicObject) {
     index.entry(key(object)).or_default().insert(object.name_any());
 }

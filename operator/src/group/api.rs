@@ -20,7 +20,7 @@ use super::{
         pod_failure::{EventQuery, EventSubject, FailureEvent},
         volumes::{ClaimState, OutdatedClaim},
     },
-    host::{Answer, ApiRequest, CallError, Revision},
+    host::{ApiRequest, HostError, HostResponse, StatefulSetRevision},
     nodes,
 };
 use crate::{
@@ -86,27 +86,27 @@ impl GroupApi {
 
     /// # Errors
     /// When the API server refuses the request or cannot be reached.
-    pub async fn call(&self, request: ApiRequest) -> Result<Answer, CallError> {
+    pub async fn call(&self, request: ApiRequest) -> Result<HostResponse, HostError> {
         let group = self.group.name_any();
         match request {
-            ApiRequest::ReadGroup => Ok(Answer::Group(Box::new(self.groups.get(&group).await?))),
+            ApiRequest::ReadGroup => Ok(HostResponse::Group(Box::new(self.groups.get(&group).await?))),
             ApiRequest::WriteStatus(wanted) => {
                 let written = self.groups.replace_status(&group, &PostParams::default(), &wanted).await?;
-                Ok(Answer::Group(Box::new(written)))
+                Ok(HostResponse::Group(Box::new(written)))
             }
-            ApiRequest::ReadRevision => Ok(Answer::Revision(self.revision().await?)),
-            ApiRequest::ReadFailure(query) => Ok(Answer::Failure(self.newest_failure(query).await?)),
+            ApiRequest::ReadRevision => Ok(HostResponse::Revision(self.revision().await?)),
+            ApiRequest::ReadFailure(query) => Ok(HostResponse::Failure(self.newest_failure(query).await?)),
             ApiRequest::ReadNodes(queries) => {
                 let namespace = self.group.namespace().unwrap_or_default();
                 let found = nodes::stranded(&self.context.client, &namespace, queries).await;
                 // `NotFound` would tell the reconciler that its group is deleted.
-                found.map(Answer::Stranded).map_err(|error| failed(&error))
+                found.map(HostResponse::Stranded).map_err(|error| failed(&error))
             }
             ApiRequest::EvictPod { name, uid } => self.evict_pod(&name, uid).await,
             ApiRequest::DeletePod { name, uid } => {
                 let same = Preconditions { uid: Some(uid), resource_version: None };
                 self.pods.delete(&name, &DeleteParams::default().preconditions(same)).await?;
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
             ApiRequest::DeleteClaim { member, version } => self.delete_claim(&member, version).await,
             ApiRequest::LabelPod { name, uid, role, routable } => {
@@ -117,7 +117,7 @@ impl GroupApi {
                 // With the uid, the API server answers with a conflict if another pod has the name by now.
                 let patch = json!({ "metadata": { "uid": uid, "labels": labels } });
                 self.pods.patch(&name, &PatchParams::default(), &Patch::Merge(&patch)).await?;
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
             ApiRequest::MarkNotReady { name, uid } => {
                 let ready = json!({
@@ -129,14 +129,14 @@ impl GroupApi {
                 });
                 let patch = json!({ "metadata": { "uid": uid }, "status": { "conditions": [ready] } });
                 self.pods.patch_status(&name, &PatchParams::default(), &Patch::Strategic(&patch)).await?;
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
             ApiRequest::WriteEvent { warning, reason, note } => {
                 if reason == "FailedOver" {
                     self.context.metrics.failovers.inc();
                 }
                 self.write_event(warning, reason, note).await;
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
         }
     }
@@ -159,15 +159,20 @@ impl GroupApi {
     ///
     /// # Errors
     /// When it cannot be read.
-    pub async fn revision(&self) -> Result<Option<Revision>, CallError> {
+    pub async fn revision(&self) -> Result<Option<StatefulSetRevision>, HostError> {
         let Some(set) = self.stateful_sets.get_opt(&self.group.name_any()).await? else { return Ok(None) };
         let (generation, equal) = (set.metadata.generation, EqualRevisions::read(set.annotations()));
         let equal = equal.names().to_vec();
         let outdated_claims = self.outdated_claims(Existing::of(&set).target_class()).await?;
-        Ok(revisions::newest(&set).map(|name| Revision { generation, name, equal, outdated_claims }))
+        Ok(revisions::newest(&set).map(|name| StatefulSetRevision {
+            generation,
+            name,
+            equal,
+            outdated_claims,
+        }))
     }
 
-    async fn outdated_claims(&self, class: Option<&str>) -> Result<Vec<OutdatedClaim>, CallError> {
+    async fn outdated_claims(&self, class: Option<&str>) -> Result<Vec<OutdatedClaim>, HostError> {
         let selector = names::group_selector(&self.group.spec.cluster, self.group.spec.group.unsigned_abs());
         let claims = self.claims.list(&ListParams::default().labels(&selector)).await?;
         let describe = |claim: &PersistentVolumeClaim| {
@@ -187,24 +192,24 @@ impl GroupApi {
         Ok(claims.iter().filter(must_go).filter_map(describe).collect())
     }
 
-    async fn delete_claim(&self, member: &str, version: String) -> Result<Answer, CallError> {
+    async fn delete_claim(&self, member: &str, version: String) -> Result<HostResponse, HostError> {
         let name = names::claim(member);
         let unchanged = Preconditions { uid: None, resource_version: Some(version) };
         match self
             .claims
             .delete(&name, &DeleteParams::default().preconditions(unchanged))
             .await
-            .map_err(CallError::from)
+            .map_err(HostError::from)
         {
             Ok(_) => info!(name, "deleted the volume claim"),
             // Every decision repeats the request until the claims are read again.
-            Err(CallError::Conflict | CallError::NotFound) => {}
+            Err(HostError::Conflict | HostError::NotFound) => {}
             Err(error) => return Err(error),
         }
-        Ok(Answer::Done)
+        Ok(HostResponse::Done)
     }
 
-    async fn newest_failure(&self, query: EventQuery) -> Result<Option<FailureEvent>, CallError> {
+    async fn newest_failure(&self, query: EventQuery) -> Result<Option<FailureEvent>, HostError> {
         let about = |kind: &str, name: &str| format!("regarding.kind={kind},regarding.name={name}");
         let subject = match &query.subject {
             EventSubject::StatefulSet => about("StatefulSet", &self.group.name_any()),
@@ -223,12 +228,12 @@ impl GroupApi {
     }
 
     /// The client repeats a request that a PodDisruptionBudget forbids, until the reconciler gives it up.
-    async fn evict_pod(&self, name: &str, uid: String) -> Result<Answer, CallError> {
+    async fn evict_pod(&self, name: &str, uid: String) -> Result<HostResponse, HostError> {
         let budget = self.budgets.get_opt(&self.group.name_any()).await?.and_then(|budget| budget.status);
         let disrupted =
             budget.filter(|budget| budget.disruptions_allowed == 0).and_then(|spent| spent.disrupted_pods);
         if let Some(pod) = disrupted.unwrap_or_default().into_keys().min_by_key(|pod| pod != name) {
-            return Err(CallError::BudgetTaken { pod });
+            return Err(HostError::BudgetTaken { pod });
         }
         // Not `Api::evict`, which sends the preconditions under a name that the API server ignores.
         let eviction = json!({
@@ -239,7 +244,7 @@ impl GroupApi {
         });
         let params = PostParams::default();
         self.pods.create_subresource::<Value, Value>("eviction", name, &params, &eviction).await?;
-        Ok(Answer::Done)
+        Ok(HostResponse::Done)
     }
 
     /// The objects that an event is written about: the group, and the cluster for warnings and the first election.
@@ -256,11 +261,11 @@ impl GroupApi {
     }
 }
 
-fn failed(error: &kube::Error) -> CallError {
-    CallError::Failed(format!("API server: {}", brief(error)))
+fn failed(error: &kube::Error) -> HostError {
+    HostError::Failed(format!("API server: {}", brief(error)))
 }
 
-impl From<kube::Error> for CallError {
+impl From<kube::Error> for HostError {
     fn from(error: kube::Error) -> Self {
         match &error {
             kube::Error::Api(status) if status.code == 404 => Self::NotFound,

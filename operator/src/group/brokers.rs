@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use mainstay_crds::{
-    cluster::Mode as SpecMode,
+    cluster::SpecMode,
     group::{self, Departure, OrderKind},
 };
 use mainstay_proto::control::{
@@ -19,12 +19,12 @@ use tonic::{
 };
 
 use super::{
-    credentials::Credentials,
+    credentials::ControlCredentials,
     decide::{
         action::{MembershipChange, NewMode},
         observed::{DiskState, Epoch, Mode, Moment, NodeId, Report, Role, Tail, UNHEARD_AFTER},
     },
-    host::{Answer, BrokerRequest, CallError},
+    host::{BrokerRequest, HostError, HostResponse},
 };
 use crate::api_error::brief;
 
@@ -35,22 +35,22 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections to the brokers of one group.
 #[derive(Debug)]
 pub struct Brokers {
-    credentials: Credentials,
+    credentials: ControlCredentials,
     port: u16,
     /// The connection of each member, with the address and the fallback that it was made for.
     channels: Mutex<BTreeMap<String, (String, Fallback, Channel)>>,
 }
 
 impl Brokers {
-    pub fn new(credentials: Credentials, port: u16) -> Self {
+    pub fn new(credentials: ControlCredentials, port: u16) -> Self {
         Self { credentials, port, channels: Mutex::default() }
     }
 
-    fn client(&self, member: &str, ip: &str) -> Result<ControlClient<Channel>, CallError> {
+    fn client(&self, member: &str, ip: &str) -> Result<ControlClient<Channel>, HostError> {
         self.channel(member, ip).map(ControlClient::new)
     }
 
-    pub(crate) fn channel(&self, member: &str, ip: &str) -> Result<Channel, CallError> {
+    pub(crate) fn channel(&self, member: &str, ip: &str) -> Result<Channel, HostError> {
         let mut channels = self.channels.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let fallback = self.credentials.tokens.current().map_or(Fallback::None, |_| Fallback::Plaintext);
         if let Some((.., channel)) = channels.get(member).filter(|known| known.0 == ip && known.1 == fallback)
@@ -59,7 +59,7 @@ impl Brokers {
         }
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
         let endpoint = Endpoint::from_shared(format!("http://{host}:{}", self.port))
-            .map_err(|_| CallError::Failed(format!("invalid address {ip}")))?;
+            .map_err(|_| HostError::Failed(format!("invalid address {ip}")))?;
         let certificate = self.credentials.certificate.clone();
         let channel = endpoint
             .http2_keep_alive_interval(Duration::from_secs(5))
@@ -77,7 +77,7 @@ impl Brokers {
     }
 
     /// Asks the leader of a group that leaves for messages that are still needed.
-    pub(crate) async fn backlog(&self, member: &str, ip: &str) -> Result<Option<String>, CallError> {
+    pub(crate) async fn backlog(&self, member: &str, ip: &str) -> Result<Option<String>, HostError> {
         let mut request = self.request(CheckDrainedRequest {});
         request.set_timeout(BACKLOG_TIMEOUT);
         Ok(self.client(member, ip)?.check_drained(request).await?.into_inner().backlog)
@@ -87,18 +87,23 @@ impl Brokers {
     ///
     /// # Errors
     /// When the broker cannot be reached, or refuses the request.
-    pub async fn call(&self, member: &str, ip: &str, request: BrokerRequest) -> Result<Answer, CallError> {
+    pub async fn call(
+        &self,
+        member: &str,
+        ip: &str,
+        request: BrokerRequest,
+    ) -> Result<HostResponse, HostError> {
         let mut client = self.client(member, ip)?;
         let (accepted, reason) = match request {
             BrokerRequest::Status => {
                 let status = client.status(self.request(StatusRequest {})).await?.into_inner();
                 // Another broker may have the address by now.
                 if status.member != member {
-                    return Err(CallError::Failed(format!("{} answers at this address", status.member)));
+                    return Err(HostError::Failed(format!("{} answers at this address", status.member)));
                 }
                 let report = report(status);
-                let no_node = || CallError::Failed("its status has no node id".to_owned());
-                return Ok(Answer::Report(Box::new(report.ok_or_else(no_node)?)));
+                let no_node = || HostError::Failed("its status has no node id".to_owned());
+                return Ok(HostResponse::Report(Box::new(report.ok_or_else(no_node)?)));
             }
             BrokerRequest::Elect { kind, epoch, as_of_clock_ms, valid } => {
                 let valid_ms = millis(valid);
@@ -147,11 +152,11 @@ impl Brokers {
                 (answer.accepted, answer.reason)
             }
         };
-        if accepted { Ok(Answer::Done) } else { Err(CallError::Failed(format!("refused: {reason}"))) }
+        if accepted { Ok(HostResponse::Done) } else { Err(HostError::Failed(format!("refused: {reason}"))) }
     }
 }
 
-impl From<Status> for CallError {
+impl From<Status> for HostError {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::Unauthenticated => Self::Unauthenticated,

@@ -10,12 +10,12 @@ use tonic::metadata::MetadataMap;
 
 /// The certificate, the tokens, or both while the cluster changes from one to the other. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials {
+pub struct ControlCredentials {
     pub certificate: CurrentCertificate,
-    pub tokens: Tokens,
+    pub tokens: ControlTokens,
 }
 
-impl Credentials {
+impl ControlCredentials {
     /// Waits until there is a certificate or a token.
     pub(super) async fn ready(&self) {
         let mut tokens = self.tokens.0.subscribe();
@@ -28,9 +28,9 @@ impl Credentials {
 
 /// The tokens, the current one first. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Tokens(watch::Sender<Vec<Token>>);
+pub struct ControlTokens(watch::Sender<Vec<Token>>);
 
-impl Tokens {
+impl ControlTokens {
     /// Sets the current token, and keeps the previous ones.
     pub fn set_current(&self, token: Token) {
         self.0.send_modify(|known| {

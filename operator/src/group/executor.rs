@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 use tracing::{debug, info, warn};
 
 use super::{
-    decide::{action::Action, memory::Memory, observed::Moment},
-    host::{Answer, CallError, CallId, Host, Request},
-    reconciler::GroupState,
+    decide::{action::GroupAction, memory::Memory, observed::Moment},
+    host::{CallId, HostError, HostRequest, HostResponse, ReconcilerHost},
+    reconciler::GroupKnowledge,
     steps::{self, Step},
 };
 
@@ -21,7 +21,7 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// An action, and the answer that it waits for.
 #[derive(Debug)]
 struct Running {
-    action: Action,
+    action: GroupAction,
     step: Step,
 }
 
@@ -29,14 +29,19 @@ struct Running {
 pub(super) struct Executor {
     running: BTreeMap<CallId, Running>,
     /// Actions of the newest decision that wait for their turn.
-    waiting: Vec<Action>,
+    waiting: Vec<GroupAction>,
     /// The pod whose eviction was last tried, by uid, and when that was.
     evicted: Option<(String, Moment)>,
 }
 
 impl Executor {
     /// Carries out the actions of a new decision. `group` has the memory of that decision already.
-    pub(super) fn submit(&mut self, actions: Vec<Action>, group: &mut GroupState, host: &mut dyn Host) {
+    pub(super) fn submit(
+        &mut self,
+        actions: Vec<GroupAction>,
+        group: &mut GroupKnowledge,
+        host: &mut dyn ReconcilerHost,
+    ) {
         self.running.retain(|call, running| {
             let needed = is_needed(running, &actions, &group.memory);
             if !needed {
@@ -57,7 +62,12 @@ impl Executor {
     }
 
     /// Starts an action beside those of the newest decision.
-    pub(super) fn start(&mut self, action: Action, group: &mut GroupState, host: &mut dyn Host) {
+    pub(super) fn start(
+        &mut self,
+        action: GroupAction,
+        group: &mut GroupKnowledge,
+        host: &mut dyn ReconcilerHost,
+    ) {
         self.advance(action, Step::Start, Ok(()), group, host);
     }
 
@@ -65,15 +75,18 @@ impl Executor {
     pub(super) fn answered(
         &mut self,
         call: CallId,
-        answer: Result<Answer, CallError>,
-        group: &mut GroupState,
-        host: &mut dyn Host,
+        answer: Result<HostResponse, HostError>,
+        group: &mut GroupKnowledge,
+        host: &mut dyn ReconcilerHost,
     ) {
         let Some(Running { action, step }) = self.running.remove(&call) else { return };
         let answer = answer.map(|answer| match answer {
-            Answer::Group(object) => group.object = *object,
-            Answer::Revision(revision) => group.revision = revision,
-            Answer::Failure(_) | Answer::Stranded(_) | Answer::Report(_) | Answer::Done => {}
+            HostResponse::Group(object) => group.object = *object,
+            HostResponse::Revision(revision) => group.revision = revision,
+            HostResponse::Failure(_)
+            | HostResponse::Stranded(_)
+            | HostResponse::Report(_)
+            | HostResponse::Done => {}
         });
         self.advance(action, step, answer, group, host);
         self.start_waiting(group, host);
@@ -81,16 +94,16 @@ impl Executor {
 
     /// Whether this action is running already. While a status is being written, a newer one can wait for the next
     /// decision.
-    fn is_running(&self, action: &Action) -> bool {
-        let publishes = |action: &Action| matches!(action, Action::Publish(_));
+    fn is_running(&self, action: &GroupAction) -> bool {
+        let publishes = |action: &GroupAction| matches!(action, GroupAction::Publish(_));
         self.running
             .values()
             .any(|running| running.action == *action || (publishes(&running.action) && publishes(action)))
     }
 
     /// Whether the action may begin now. Notes the time of evictions.
-    fn is_due(&mut self, action: &Action, now: Moment) -> bool {
-        let Action::EvictPod { uid, .. } = action else { return true };
+    fn is_due(&mut self, action: &GroupAction, now: Moment) -> bool {
+        let GroupAction::EvictPod { uid, .. } = action else { return true };
         let last = self.evicted.as_ref().filter(|(pod, _)| pod == uid);
         if last.is_some_and(|(_, at)| now.since(*at) < EVICTION_INTERVAL) {
             return false;
@@ -100,7 +113,7 @@ impl Executor {
     }
 
     /// Starts the waiting actions whose turn it is.
-    fn start_waiting(&mut self, group: &mut GroupState, host: &mut dyn Host) {
+    fn start_waiting(&mut self, group: &mut GroupKnowledge, host: &mut dyn ReconcilerHost) {
         for action in std::mem::take(&mut self.waiting) {
             let is_busy =
                 |wanted| self.running.values().any(|running| target(&running.action) == Some(wanted));
@@ -116,15 +129,15 @@ impl Executor {
     /// Makes the next call of an action, or ends it.
     fn advance(
         &mut self,
-        action: Action,
+        action: GroupAction,
         step: Step,
-        answer: Result<(), CallError>,
-        group: &mut GroupState,
-        host: &mut dyn Host,
+        answer: Result<(), HostError>,
+        group: &mut GroupKnowledge,
+        host: &mut dyn ReconcilerHost,
     ) {
         if step == Step::Evict {
             group.memory.disrupted = match &answer {
-                Err(CallError::BudgetTaken { pod }) => Some(pod.clone()),
+                Err(HostError::BudgetTaken { pod }) => Some(pod.clone()),
                 _ => None,
             };
         }
@@ -133,29 +146,29 @@ impl Executor {
         } else {
             Err("this operator is not active any more".to_owned())
         };
-        if matches!(action, Action::StepDown { .. }) {
+        if matches!(action, GroupAction::StepDown { .. }) {
             group.memory.transferring = matches!(next, Ok(Some(_)));
         }
-        if let (Action::Order { epoch, .. }, Some(pending)) = (&action, &mut group.memory.pending_order)
+        if let (GroupAction::Order { epoch, .. }, Some(pending)) = (&action, &mut group.memory.pending_order)
             && pending.epoch == *epoch
         {
-            pending.recording = matches!(next, Ok(Some((_, Request::Api(_)))));
+            pending.recording = matches!(next, Ok(Some((_, HostRequest::Api(_)))));
         }
         match next {
             Ok(Some((step, request))) => {
                 self.running.insert(request.start(host), Running { action, step });
             }
             Ok(None) => {
-                if matches!(action, Action::ChangeMembership { .. }) {
+                if matches!(action, GroupAction::ChangeMembership { .. }) {
                     group.memory.change_answered(None);
                 }
                 host.count(kind(&action), "done");
             }
             Err(error) => {
                 match &action {
-                    Action::Order { epoch, .. } => group.memory.order_refused(*epoch),
-                    Action::StepDown { .. } => group.memory.transfer_failed(host.now()),
-                    Action::ChangeMembership { .. } => group.memory.change_answered(Some(error.clone())),
+                    GroupAction::Order { epoch, .. } => group.memory.order_refused(*epoch),
+                    GroupAction::StepDown { .. } => group.memory.transfer_failed(host.now()),
+                    GroupAction::ChangeMembership { .. } => group.memory.change_answered(Some(error.clone())),
                     _ => {}
                 }
                 host.count(kind(&action), "failed");
@@ -166,67 +179,69 @@ impl Executor {
 }
 
 /// Whether a running action is still needed after a newer decision.
-fn is_needed(running: &Running, newer: &[Action], memory: &Memory) -> bool {
+fn is_needed(running: &Running, newer: &[GroupAction], memory: &Memory) -> bool {
     match &running.action {
         // If the leader has returned, it may get a lease now, so no broker may get the order any more. An order that
         // was sent already is recorded, and the leader gets no lease while it is valid.
-        Action::Order { epoch, .. } => {
+        GroupAction::Order { epoch, .. } => {
             let pending = memory.pending_order.as_ref().is_some_and(|order| order.epoch == *epoch);
-            let replaced = newer.iter().any(|action| matches!(action, Action::Order { .. }));
+            let replaced = newer.iter().any(|action| matches!(action, GroupAction::Order { .. }));
             running.step == Step::Last || (pending && !replaced)
         }
         // The pod may be the leader by now.
-        Action::EvictPod { uid, .. } | Action::DeletePod { uid, .. } => {
+        GroupAction::EvictPod { uid, .. } | GroupAction::DeletePod { uid, .. } => {
             newer.iter().any(|action| match action {
-                Action::EvictPod { uid: other, .. } | Action::DeletePod { uid: other, .. } => other == uid,
+                GroupAction::EvictPod { uid: other, .. } | GroupAction::DeletePod { uid: other, .. } => {
+                    other == uid
+                }
                 _ => false,
             })
         }
         // The volume may be needed by now.
-        Action::DeleteClaim { .. } => newer.contains(&running.action),
+        GroupAction::DeleteClaim { .. } => newer.contains(&running.action),
         // Orders and forced memberships also write the status. They go first, because brokers wait for them.
-        Action::Publish(_) => !newer
-            .iter()
-            .any(|action| matches!(action, Action::Order { .. } | Action::RecordForcedMembership { .. })),
+        GroupAction::Publish(_) => !newer.iter().any(|action| {
+            matches!(action, GroupAction::Order { .. } | GroupAction::RecordForcedMembership { .. })
+        }),
         _ => true,
     }
 }
 
 /// Something that actions may write only one after the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+enum WriteTarget {
     Status,
     /// Pods become routable before others stop being so.
     Labels,
 }
 
-fn target(action: &Action) -> Option<Target> {
+fn target(action: &GroupAction) -> Option<WriteTarget> {
     match action {
-        Action::Order { .. } | Action::RecordForcedMembership { .. } | Action::Publish(_) => {
-            Some(Target::Status)
+        GroupAction::Order { .. } | GroupAction::RecordForcedMembership { .. } | GroupAction::Publish(_) => {
+            Some(WriteTarget::Status)
         }
-        Action::Label { .. } => Some(Target::Labels),
+        GroupAction::Label { .. } => Some(WriteTarget::Labels),
         _ => None,
     }
 }
 
 /// Name of an action in metrics and logs.
-fn kind(action: &Action) -> &'static str {
+fn kind(action: &GroupAction) -> &'static str {
     match action {
-        Action::Order { .. } => "order",
-        Action::GrantLease { .. } => "grant_lease",
-        Action::StepDown { .. } => "step_down",
-        Action::ChangeMembership { .. } => "change_membership",
-        Action::AbandonChange { .. } => "abandon_change",
-        Action::SetAddresses { .. } => "set_addresses",
-        Action::RecordForcedMembership { .. } => "record_forced_membership",
-        Action::SendForcedMembership { .. } => "send_forced_membership",
-        Action::EvictPod { .. } => "evict_pod",
-        Action::DeletePod { .. } => "delete_pod",
-        Action::DeleteClaim { .. } => "delete_claim",
-        Action::Label { .. } => "label",
-        Action::MarkNotReady { .. } => "mark_not_ready",
-        Action::Publish(_) => "publish",
-        Action::Event { .. } => "event",
+        GroupAction::Order { .. } => "order",
+        GroupAction::GrantLease { .. } => "grant_lease",
+        GroupAction::StepDown { .. } => "step_down",
+        GroupAction::ChangeMembership { .. } => "change_membership",
+        GroupAction::AbandonChange { .. } => "abandon_change",
+        GroupAction::SetAddresses { .. } => "set_addresses",
+        GroupAction::RecordForcedMembership { .. } => "record_forced_membership",
+        GroupAction::SendForcedMembership { .. } => "send_forced_membership",
+        GroupAction::EvictPod { .. } => "evict_pod",
+        GroupAction::DeletePod { .. } => "delete_pod",
+        GroupAction::DeleteClaim { .. } => "delete_claim",
+        GroupAction::Label { .. } => "label",
+        GroupAction::MarkNotReady { .. } => "mark_not_ready",
+        GroupAction::Publish(_) => "publish",
+        GroupAction::Event { .. } => "event",
     }
 }

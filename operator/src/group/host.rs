@@ -35,7 +35,7 @@ const BROKER_TIMEOUT: Duration = Duration::from_millis(700);
 pub struct CallId(pub u64);
 
 /// Carries out what a reconciler asks for.
-pub trait Host {
+pub trait ReconcilerHost {
     /// Monotonic time.
     fn now(&self) -> Moment;
 
@@ -46,10 +46,10 @@ pub trait Host {
     fn is_active(&self) -> bool;
 
     /// A pod as it was last observed. It is outdated if this revision replaces the one that it was made from.
-    fn pod(&self, name: &str, revision: Option<&Revision>) -> Option<Pod>;
+    fn pod(&self, name: &str, revision: Option<&StatefulSetRevision>) -> Option<Pod>;
 
     /// Starts a call without waiting for it. The reconciler gets the answer as an input, after `timeout` at the latest.
-    fn call(&mut self, request: Request, timeout: Duration) -> CallId;
+    fn call(&mut self, request: HostRequest, timeout: Duration) -> CallId;
 
     /// Gives up a call. It may have an effect nevertheless.
     fn cancel(&mut self, call: CallId);
@@ -62,7 +62,7 @@ pub trait Host {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Request {
+pub enum HostRequest {
     Api(ApiRequest),
     Broker { member: String, request: BrokerRequest },
 }
@@ -143,9 +143,9 @@ pub enum BrokerRequest {
     SetAddresses(Addresses),
 }
 
-impl Request {
+impl HostRequest {
     /// Starts the call with the timeout of its kind.
-    pub(super) fn start(self, host: &mut dyn Host) -> CallId {
+    pub(super) fn start(self, host: &mut dyn ReconcilerHost) -> CallId {
         let timeout = match &self {
             Self::Api(ApiRequest::ReadGroup | ApiRequest::WriteStatus(_)) => GROUP_TIMEOUT,
             Self::Api(_) => API_TIMEOUT,
@@ -160,7 +160,7 @@ impl Request {
 
 /// The newest ControllerRevision of a StatefulSet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Revision {
+pub struct StatefulSetRevision {
     /// Generation of the StatefulSet that it belongs to.
     pub generation: Option<i64>,
     pub name: String,
@@ -170,7 +170,7 @@ pub struct Revision {
     pub outdated_claims: Vec<OutdatedClaim>,
 }
 
-impl Revision {
+impl StatefulSetRevision {
     /// Whether a pod that was made from this ControllerRevision needs a restart.
     pub fn replaces(&self, other: &str) -> bool {
         self.name != other && !self.equal.iter().any(|equal| equal == other)
@@ -179,11 +179,11 @@ impl Revision {
 
 /// The answer to a successful call.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum HostResponse {
     /// The `BrokerGroup` as it was read or written.
     Group(Box<BrokerGroup>),
     /// `None` until the StatefulSet controller has observed the newest template.
-    Revision(Option<Revision>),
+    Revision(Option<StatefulSetRevision>),
     Failure(Option<FailureEvent>),
     Stranded(Vec<Stranded>),
     /// A broker's status. The reconciler fills in when it was received.
@@ -193,7 +193,7 @@ pub enum Answer {
 
 /// Why a call failed. It may have had an effect nevertheless, unless the API server refused it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
+pub enum HostError {
     #[error("the object does not exist")]
     NotFound,
     #[error("the object was changed meanwhile")]

@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::{
     decide::observed::{self, PodState},
-    host::Revision,
+    host::StatefulSetRevision,
 };
 use crate::{api_error::brief, names};
 
@@ -108,7 +108,7 @@ pub fn ip(pod: &Pod) -> Option<String> {
 }
 
 /// Converts a pod for the rules. It is outdated if this revision replaces the one that it was made from.
-pub fn describe(pod: &Pod, revision: Option<&Revision>) -> observed::Pod {
+pub fn describe(pod: &Pod, revision: Option<&StatefulSetRevision>) -> observed::Pod {
     let ready = pod
         .status
         .as_ref()

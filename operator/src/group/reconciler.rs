@@ -1,7 +1,7 @@
 //! Reconciles one broker group: observes it, decides, and acts, periodically and whenever one of its pods changes.
 //!
-//! A state machine without tasks, clocks and sockets. It takes inputs, and its [`Host`] makes the calls that it needs.
-//! So the simulation runs the same code as the operator. Observations go on while actions wait for answers.
+//! A state machine without tasks, clocks and sockets. It takes inputs, and its [`ReconcilerHost`] makes the calls that
+//! it needs. So the simulation runs the same code as the operator. Observations go on while actions wait for answers.
 //!
 //! It reads only the `BrokerGroup`, never the `BrokerCluster`. So elections go on while the cluster's spec is refused.
 
@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use mainstay_crds::{
     BrokerGroup, BrokerGroupStatus,
-    cluster::{MAX_REPLICAS, Mode as SpecMode},
+    cluster::{MAX_REPLICAS, SpecMode},
 };
 use mainstay_record::{majority, parse_duration};
 use tracing::{debug, warn};
@@ -19,11 +19,14 @@ use super::{
         NO_LEADER_INTERVAL, decide, lease,
         lost_nodes::{self, NodeQuery, Stranded},
         memory::Memory,
-        observed::{Member, Moment, Observed, Replication, Report},
+        observed::{GroupReplication, Moment, Observed, ObservedMember, Report},
         pod_failure::{self, EventQuery, FailureEvent},
     },
     executor::Executor,
-    host::{Answer, ApiRequest, BrokerRequest, CallError, CallId, Host, Request, Revision},
+    host::{
+        ApiRequest, BrokerRequest, CallId, HostError, HostRequest, HostResponse, ReconcilerHost,
+        StatefulSetRevision,
+    },
 };
 use crate::names;
 
@@ -42,7 +45,7 @@ const REFUSAL_AGE: Duration = Duration::from_secs(5);
 
 /// Everything that wakes a reconciler.
 #[derive(Clone, Debug)]
-pub enum Input {
+pub enum ReconcilerInput {
     /// It is time for [`GroupReconciler::next_wake`].
     Wake,
     /// A pod of the group has changed.
@@ -50,7 +53,7 @@ pub enum Input {
     /// The spec of the `BrokerGroup` has changed.
     SpecChanged,
     /// A call was answered, or was not answered in time.
-    Answer { call: CallId, answer: Result<Answer, CallError> },
+    Answer { call: CallId, answer: Result<HostResponse, HostError> },
 }
 
 /// One observation, for the cluster's status.
@@ -65,14 +68,14 @@ pub struct Observation {
 
 /// The reconciler's knowledge of the group between two observations.
 #[derive(Debug)]
-pub(super) struct GroupState {
+pub(super) struct GroupKnowledge {
     /// The `BrokerGroup` as it was last read or written.
     pub(super) object: BrokerGroup,
-    pub(super) revision: Option<Revision>,
+    pub(super) revision: Option<StatefulSetRevision>,
     pub(super) memory: Memory,
 }
 
-impl GroupState {
+impl GroupKnowledge {
     pub(super) fn name(&self) -> &str {
         self.object.metadata.name.as_deref().unwrap_or_default()
     }
@@ -81,7 +84,7 @@ impl GroupState {
 /// The reconciler of one group. The host calls [`step`](Self::step) for every input.
 #[derive(Debug)]
 pub struct GroupReconciler {
-    group: GroupState,
+    group: GroupKnowledge,
     executor: Executor,
     /// The brokers that have not answered in this observation, by call.
     unanswered: BTreeMap<CallId, String>,
@@ -113,9 +116,9 @@ pub struct GroupReconciler {
 
 impl GroupReconciler {
     /// `object` and `revision` are what was read last. The first step reads them again.
-    pub fn new(object: BrokerGroup, revision: Option<Revision>, now: Moment) -> Self {
+    pub fn new(object: BrokerGroup, revision: Option<StatefulSetRevision>, now: Moment) -> Self {
         Self {
-            group: GroupState { object, revision, memory: Memory::new(now) },
+            group: GroupKnowledge { object, revision, memory: Memory::new(now) },
             executor: Executor::default(),
             unanswered: BTreeMap::new(),
             late_at: None,
@@ -140,7 +143,7 @@ impl GroupReconciler {
         self.is_deleted
     }
 
-    /// When [`Input::Wake`] is due, unless another input comes first.
+    /// When [`ReconcilerInput::Wake`] is due, unless another input comes first.
     pub fn next_wake(&self) -> Moment {
         if !self.unanswered.is_empty() {
             return self.late_at.unwrap_or(Moment(Duration::MAX));
@@ -149,17 +152,17 @@ impl GroupReconciler {
     }
 
     /// Handles an input. Never waits.
-    pub fn step(&mut self, input: Input, host: &mut dyn Host) {
+    pub fn step(&mut self, input: ReconcilerInput, host: &mut dyn ReconcilerHost) {
         match input {
-            Input::Wake => {}
-            Input::PodChanged => self.has_changed = true,
-            Input::SpecChanged => {
+            ReconcilerInput::Wake => {}
+            ReconcilerInput::PodChanged => self.has_changed = true,
+            ReconcilerInput::SpecChanged => {
                 // The answer to a read in progress may be the old spec.
                 self.reading = None;
                 self.read_at = host.now();
                 self.has_changed = true;
             }
-            Input::Answer { call, answer } => self.answered(call, answer, host),
+            ReconcilerInput::Answer { call, answer } => self.answered(call, answer, host),
         }
         if host.now() < self.next_wake() {
             return;
@@ -167,15 +170,20 @@ impl GroupReconciler {
         if self.unanswered.is_empty() { self.observe(host) } else { self.extend_lease(host) }
     }
 
-    fn answered(&mut self, call: CallId, answer: Result<Answer, CallError>, host: &mut dyn Host) {
+    fn answered(
+        &mut self,
+        call: CallId,
+        answer: Result<HostResponse, HostError>,
+        host: &mut dyn ReconcilerHost,
+    ) {
         if let Some(member) = self.unanswered.remove(&call) {
             match answer {
-                Ok(Answer::Report(report)) => {
+                Ok(HostResponse::Report(report)) => {
                     self.refusals.remove(&member);
                     self.reports.insert(member, Report { received: host.now(), ..*report });
                 }
                 Ok(_) => {}
-                Err(CallError::Unauthenticated) => {
+                Err(HostError::Unauthenticated) => {
                     self.refusals.insert(member, host.now());
                 }
                 Err(error) => {
@@ -196,17 +204,17 @@ impl GroupReconciler {
     }
 
     /// Asks every broker for its status. Reads the `BrokerGroup` if that is due, without waiting for it.
-    fn observe(&mut self, host: &mut dyn Host) {
+    fn observe(&mut self, host: &mut dyn ReconcilerHost) {
         self.began = host.now();
         self.has_changed = false;
         self.reports.clear();
         self.late_at = self.group.memory.granted_lease.as_ref().map(|_| self.began.plus(LATE_AFTER));
         if self.reading.is_none() && self.began >= self.read_at {
             let version = self.group.object.metadata.resource_version.clone();
-            self.reading = Some((Request::Api(ApiRequest::ReadGroup).start(host), version));
+            self.reading = Some((HostRequest::Api(ApiRequest::ReadGroup).start(host), version));
         }
         for (_, member) in self.members(host) {
-            let request = Request::Broker { member: member.clone(), request: BrokerRequest::Status };
+            let request = HostRequest::Broker { member: member.clone(), request: BrokerRequest::Status };
             self.unanswered.insert(request.start(host), member);
         }
         if self.unanswered.is_empty() {
@@ -214,7 +222,7 @@ impl GroupReconciler {
         }
     }
 
-    fn extend_lease(&mut self, host: &mut dyn Host) {
+    fn extend_lease(&mut self, host: &mut dyn ReconcilerHost) {
         self.late_at = None;
         let observed = self.observed(host);
         if let Some(grant) = lease::extend(&observed, &mut self.group.memory, host.now()) {
@@ -224,31 +232,36 @@ impl GroupReconciler {
 
     /// Takes what was read: first the `BrokerGroup`, then the revision, then events and nodes if needed. After a
     /// failure, the next reconciliation reads again. Elections and leases go on while the API server is down.
-    fn read(&mut self, version: Option<String>, answer: Result<Answer, CallError>, host: &mut dyn Host) {
+    fn read(
+        &mut self,
+        version: Option<String>,
+        answer: Result<HostResponse, HostError>,
+        host: &mut dyn ReconcilerHost,
+    ) {
         match answer {
-            Ok(Answer::Group(object)) => {
+            Ok(HostResponse::Group(object)) => {
                 // If the object was written after the read began, the written version may be newer.
                 if self.group.object.metadata.resource_version == version {
                     self.has_changed |= self.group.object.spec != object.spec;
                     self.group.object = *object;
                 }
-                self.reading = Some((Request::Api(ApiRequest::ReadRevision).start(host), None));
+                self.reading = Some((HostRequest::Api(ApiRequest::ReadRevision).start(host), None));
             }
-            Ok(Answer::Revision(revision)) => {
+            Ok(HostResponse::Revision(revision)) => {
                 let interval = if revision.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
                 self.read_at = host.now().plus(interval);
                 self.group.revision = revision;
                 let query =
                     self.unexplained.clone().map(ApiRequest::ReadFailure).or_else(|| self.node_query());
-                self.reading = query.map(|query| (Request::Api(query).start(host), None));
+                self.reading = query.map(|query| (HostRequest::Api(query).start(host), None));
             }
-            Ok(Answer::Failure(failure)) => {
+            Ok(HostResponse::Failure(failure)) => {
                 self.failure = failure;
-                self.reading = self.node_query().map(|query| (Request::Api(query).start(host), None));
+                self.reading = self.node_query().map(|query| (HostRequest::Api(query).start(host), None));
             }
-            Ok(Answer::Stranded(stranded)) => self.stranded = stranded,
+            Ok(HostResponse::Stranded(stranded)) => self.stranded = stranded,
             Ok(_) => {}
-            Err(CallError::NotFound) => self.is_deleted = true,
+            Err(HostError::NotFound) => self.is_deleted = true,
             Err(error) => warn!(group = self.group.name(), %error, "cannot read the group's objects"),
         }
     }
@@ -258,7 +271,7 @@ impl GroupReconciler {
     }
 
     /// Decides and acts, once every broker has answered or its timeout has passed.
-    fn reconcile(&mut self, host: &mut dyn Host) {
+    fn reconcile(&mut self, host: &mut dyn ReconcilerHost) {
         let now = host.now();
         if !host.is_active() {
             // Orders that this operator may not send would count as failed elections.
@@ -280,7 +293,7 @@ impl GroupReconciler {
     }
 
     /// Ordinal and name of every pod that exists, is wanted, or may have a member.
-    fn members(&self, host: &dyn Host) -> Vec<(usize, String)> {
+    fn members(&self, host: &dyn ReconcilerHost) -> Vec<(usize, String)> {
         let BrokerGroup { spec, status, .. } = &self.group.object;
         let group = u32::try_from(spec.group).unwrap_or(0);
         let possible = status.as_ref().and_then(BrokerGroupStatus::possible_members);
@@ -293,12 +306,12 @@ impl GroupReconciler {
     }
 
     /// The observation with the reports that have arrived.
-    fn observed(&self, host: &dyn Host) -> Observed {
+    fn observed(&self, host: &dyn ReconcilerHost) -> Observed {
         let members = self.members(host);
         let object = &self.group.object;
         let revision = self.group.revision.as_ref();
         let refuses = |at: &Moment| host.now().since(*at) < REFUSAL_AGE;
-        let member = |(ordinal, name): (usize, String)| Member {
+        let member = |(ordinal, name): (usize, String)| ObservedMember {
             pod: host.pod(&name, revision),
             report: self.reports.get(&name).cloned(),
             refuses_credentials: self.refusals.get(&name).is_some_and(refuses),
@@ -322,8 +335,8 @@ impl GroupReconciler {
     }
 }
 
-fn replication(replicas: i32, mode: SpecMode, min_in_sync: Option<i32>) -> Replication {
+fn replication(replicas: i32, mode: SpecMode, min_in_sync: Option<i32>) -> GroupReplication {
     let replicas = usize::try_from(replicas).unwrap_or(0);
     let min_in_sync = min_in_sync.map_or(majority(replicas) as u32, i32::unsigned_abs);
-    Replication::new(mode, replicas, min_in_sync)
+    GroupReplication::new(mode, replicas, min_in_sync)
 }

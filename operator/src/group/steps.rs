@@ -4,14 +4,14 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mainstay_crds::{
     BrokerGroupStatus,
-    group::{ForcedMembership, Order},
+    group::{ForcedMembership, RecordedOrder},
 };
 use tracing::info;
 
 use super::{
-    decide::{action::Action, status::signed},
-    host::{ApiRequest, BrokerRequest, CallError, Host, Request},
-    reconciler::GroupState,
+    decide::{action::GroupAction, status::signed},
+    host::{ApiRequest, BrokerRequest, HostError, HostRequest, ReconcilerHost},
+    reconciler::GroupKnowledge,
 };
 
 /// The answer that an action waits for.
@@ -33,19 +33,19 @@ pub(super) enum Step {
 }
 
 /// The next call of an action, or `None` after the last one. The error says why the action has failed.
-type Next = Result<Option<(Step, Request)>, String>;
+type NextCall = Result<Option<(Step, HostRequest)>, String>;
 
 /// Continues an action after the answer that it has waited for. The objects that were read are in `group` already.
 pub(super) fn next(
-    action: &Action,
+    action: &GroupAction,
     step: Step,
-    answer: Result<(), CallError>,
-    group: &GroupState,
-    host: &dyn Host,
-) -> Next {
+    answer: Result<(), HostError>,
+    group: &GroupKnowledge,
+    host: &dyn ReconcilerHost,
+) -> NextCall {
     match (step, answer) {
         (Step::Start, _) => start(action, group, host),
-        (Step::Write { may_retry: true }, Err(CallError::Conflict)) => api(Step::Read, ApiRequest::ReadGroup),
+        (Step::Write { may_retry: true }, Err(HostError::Conflict)) => api(Step::Read, ApiRequest::ReadGroup),
         (Step::Read, Ok(())) => write_status(action, false, group, host),
         (Step::Write { .. }, Ok(())) => recorded(action, group),
         (Step::ReadRevision, Ok(())) => replace_pod(action, group, host),
@@ -55,60 +55,60 @@ pub(super) fn next(
     }
 }
 
-fn api(step: Step, request: ApiRequest) -> Next {
-    Ok(Some((step, Request::Api(request))))
+fn api(step: Step, request: ApiRequest) -> NextCall {
+    Ok(Some((step, HostRequest::Api(request))))
 }
 
-fn broker(member: &str, request: BrokerRequest) -> Next {
-    Ok(Some((Step::Last, Request::Broker { member: member.to_owned(), request })))
+fn broker(member: &str, request: BrokerRequest) -> NextCall {
+    Ok(Some((Step::Last, HostRequest::Broker { member: member.to_owned(), request })))
 }
 
-fn start(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
+fn start(action: &GroupAction, group: &GroupKnowledge, host: &dyn ReconcilerHost) -> NextCall {
     match action {
-        Action::Order { .. } | Action::RecordForcedMembership { .. } | Action::Publish(_) => {
+        GroupAction::Order { .. } | GroupAction::RecordForcedMembership { .. } | GroupAction::Publish(_) => {
             write_status(action, true, group, host)
         }
-        Action::EvictPod { .. } | Action::DeletePod { .. } => {
+        GroupAction::EvictPod { .. } | GroupAction::DeletePod { .. } => {
             api(Step::ReadRevision, ApiRequest::ReadRevision)
         }
-        Action::DeleteClaim { member, version } => {
+        GroupAction::DeleteClaim { member, version } => {
             api(Step::Last, ApiRequest::DeleteClaim { member: member.clone(), version: version.clone() })
         }
-        Action::Label { member, uid, role, routable } => {
+        GroupAction::Label { member, uid, role, routable } => {
             let (name, uid) = (member.clone(), uid.clone());
             api(Step::Last, ApiRequest::LabelPod { name, uid, role: *role, routable: *routable })
         }
-        Action::MarkNotReady { member, uid } => {
+        GroupAction::MarkNotReady { member, uid } => {
             info!(pod = member, "the broker is silent; taking its pod out of the Services");
             api(Step::Last, ApiRequest::MarkNotReady { name: member.clone(), uid: uid.clone() })
         }
-        Action::Event { warning, reason, note } => {
+        GroupAction::Event { warning, reason, note } => {
             api(Step::Last, ApiRequest::WriteEvent { warning: *warning, reason, note: note.clone() })
         }
-        Action::GrantLease { member, epoch, as_of_clock_ms, duration, .. } => {
+        GroupAction::GrantLease { member, epoch, as_of_clock_ms, duration, .. } => {
             let (epoch, as_of_clock_ms, duration) = (*epoch, *as_of_clock_ms, *duration);
             broker(member, BrokerRequest::GrantLease { epoch, as_of_clock_ms, duration })
         }
-        Action::StepDown { member, to, timeout } => {
+        GroupAction::StepDown { member, to, timeout } => {
             info!(member, successor = pods(group, &[*to]), "requesting a leadership transfer");
             broker(member, BrokerRequest::StepDown { to: *to, timeout: *timeout })
         }
-        Action::ChangeMembership { member, change, reason } => {
+        GroupAction::ChangeMembership { member, change, reason } => {
             info!(member, voters = pods(group, &change.voters), reason, "requesting a membership change");
             broker(member, BrokerRequest::ChangeMembership(change.clone()))
         }
-        Action::AbandonChange { member } => {
+        GroupAction::AbandonChange { member } => {
             info!(member, "giving up the membership change");
             broker(member, BrokerRequest::AbandonChange)
         }
-        Action::SetAddresses { member, revision } => {
+        GroupAction::SetAddresses { member, revision } => {
             let addresses = group.object.spec.addresses.clone();
             let addresses = addresses.filter(|addresses| addresses.revision == *revision);
             let addresses = addresses.ok_or("there are newer addresses")?;
             info!(member, revision, "telling the broker the addresses of all brokers");
             broker(member, BrokerRequest::SetAddresses(addresses))
         }
-        Action::SendForcedMembership { member, version, voters, min_in_sync } => {
+        GroupAction::SendForcedMembership { member, version, voters, min_in_sync } => {
             info!(
                 member,
                 version,
@@ -123,7 +123,7 @@ fn start(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
 }
 
 /// The pods of these nodes, for log lines. A node whose volume is lost has only its id.
-fn pods(group: &GroupState, nodes: &[mainstay_record::NodeId]) -> String {
+fn pods(group: &GroupKnowledge, nodes: &[mainstay_record::NodeId]) -> String {
     let pod = |id: String| {
         let mut members = group.object.status.iter().flat_map(|status| &status.members);
         let found = members.find(|member| member.node_id.as_ref() == Some(&id));
@@ -133,21 +133,26 @@ fn pods(group: &GroupState, nodes: &[mainstay_record::NodeId]) -> String {
 }
 
 /// Writes the status with the change of this action. Fails if a newer order or forced membership is recorded there.
-fn write_status(action: &Action, may_retry: bool, group: &GroupState, host: &dyn Host) -> Next {
+fn write_status(
+    action: &GroupAction,
+    may_retry: bool,
+    group: &GroupKnowledge,
+    host: &dyn ReconcilerHost,
+) -> NextCall {
     let mut wanted = group.object.clone();
     let status = wanted.status.get_or_insert_default();
     let at = Time(host.wall_clock());
     match action {
-        Action::Order { epoch, supersedes, member, kind, reason, .. } => {
+        GroupAction::Order { epoch, supersedes, member, kind, reason, .. } => {
             let recorded = status.order.as_ref().map_or(0, |order| order.epoch);
             let epoch = signed(*epoch);
             if recorded != signed(*supersedes) || recorded >= epoch {
                 return Err(format!("the newest recorded order has epoch {recorded}, not {supersedes}"));
             }
             let (member, reason) = (member.clone(), reason.clone());
-            status.order = Some(Order { epoch, member, kind: *kind, reason, issued_at: at });
+            status.order = Some(RecordedOrder { epoch, member, kind: *kind, reason, issued_at: at });
         }
-        Action::RecordForcedMembership { version, voters, min_in_sync, reason } => {
+        GroupAction::RecordForcedMembership { version, voters, min_in_sync, reason } => {
             let recorded = status.membership.as_ref().map_or(0, |membership| membership.version);
             let version = signed(*version);
             if recorded >= version {
@@ -160,7 +165,7 @@ fn write_status(action: &Action, may_retry: bool, group: &GroupState, host: &dyn
             status.membership =
                 Some(ForcedMembership { version, node_ids, min_in_sync, reason: reason.clone(), at });
         }
-        Action::Publish(new) => {
+        GroupAction::Publish(new) => {
             let (order, membership) = (status.order.take(), status.membership.take());
             // After a conflict, the spec may ask for more replicas than it did when this status was decided.
             let member_pods = new.member_pods.max(status.member_pods.min(Some(group.object.spec.replicas)));
@@ -172,17 +177,17 @@ fn write_status(action: &Action, may_retry: bool, group: &GroupState, host: &dyn
 }
 
 /// Goes on after the status was written. An order is sent only now. A later reconciliation sends a forced membership.
-fn recorded(action: &Action, group: &GroupState) -> Next {
+fn recorded(action: &GroupAction, group: &GroupKnowledge) -> NextCall {
     let (pending, group) = (group.memory.pending_order.as_ref(), group.name());
     match action {
-        Action::Order { epoch, member, kind, as_of_clock_ms, valid, reason, .. } => {
+        GroupAction::Order { epoch, member, kind, as_of_clock_ms, valid, reason, .. } => {
             // Decisions have renewed the order while it was being recorded.
             let renewed = pending.filter(|pending| pending.epoch == *epoch);
             let as_of_clock_ms = renewed.map_or(*as_of_clock_ms, |pending| pending.as_of_clock_ms);
             info!(group, member, epoch, %kind, reason, "ordering an election");
             broker(member, BrokerRequest::Elect { kind: *kind, epoch: *epoch, as_of_clock_ms, valid: *valid })
         }
-        Action::RecordForcedMembership { version, voters, reason, .. } => {
+        GroupAction::RecordForcedMembership { version, voters, reason, .. } => {
             info!(group, version, voters = voters.len(), reason, "recorded a forced membership");
             Ok(None)
         }
@@ -191,12 +196,12 @@ fn recorded(action: &Action, group: &GroupState) -> Next {
 }
 
 /// Evicts or deletes the pod, if it is still the same one and outdated by the revision that was just read.
-fn replace_pod(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
-    let (Action::EvictPod { member, uid } | Action::DeletePod { member, uid }) = action else {
+fn replace_pod(action: &GroupAction, group: &GroupKnowledge, host: &dyn ReconcilerHost) -> NextCall {
+    let (GroupAction::EvictPod { member, uid } | GroupAction::DeletePod { member, uid }) = action else {
         return Ok(None);
     };
     let pod = host.pod(member, group.revision.as_ref());
-    let moves = matches!(action, Action::EvictPod { .. })
+    let moves = matches!(action, GroupAction::EvictPod { .. })
         && group
             .revision
             .iter()
@@ -205,31 +210,31 @@ fn replace_pod(action: &Action, group: &GroupState, host: &dyn Host) -> Next {
     if !pod.is_some_and(|pod| pod.uid == *uid && (pod.outdated || moves)) {
         return Err(format!("pod {member} is not to be deleted any more"));
     }
-    if matches!(action, Action::DeletePod { .. }) {
+    if matches!(action, GroupAction::DeletePod { .. }) {
         return delete_pod(member, uid);
     }
     info!(pod = member, "evicting the outdated pod");
     api(Step::Evict, ApiRequest::EvictPod { name: member.clone(), uid: uid.clone() })
 }
 
-fn delete_pod(member: &str, uid: &str) -> Next {
+fn delete_pod(member: &str, uid: &str) -> NextCall {
     info!(pod = member, "deleting the outdated pod");
     api(Step::Last, ApiRequest::DeletePod { name: member.to_owned(), uid: uid.to_owned() })
 }
 
-fn not_evicted(action: &Action, error: &CallError, group: &GroupState) -> Next {
+fn not_evicted(action: &GroupAction, error: &HostError, group: &GroupKnowledge) -> NextCall {
     match action {
         // The budget has allowed this pod to go, and counts it as gone.
-        Action::EvictPod { member, uid } if matches!(error, CallError::BudgetTaken { pod } if pod == member) => {
+        GroupAction::EvictPod { member, uid } if matches!(error, HostError::BudgetTaken { pod } if pod == member) => {
             delete_pod(member, uid)
         }
         // Kubernetes never evicts such a pod. The group is healthy, so the other replicas stay available.
-        Action::EvictPod { member, uid }
-            if *error == CallError::SeveralBudgets && group.memory.voters.replication.replicas > 1 =>
+        GroupAction::EvictPod { member, uid }
+            if *error == HostError::SeveralBudgets && group.memory.voters.replication.replicas > 1 =>
         {
             delete_pod(member, uid)
         }
-        Action::EvictPod { member, .. } => Err(format!(
+        GroupAction::EvictPod { member, .. } => Err(format!(
             "pod {member} cannot be evicted now, perhaps because of a PodDisruptionBudget: {error}"
         )),
         _ => Err(error.to_string()),

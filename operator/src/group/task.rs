@@ -12,11 +12,11 @@ use tracing::{Instrument, info, warn};
 use super::{
     api::GroupApi,
     brokers::Brokers,
-    credentials::Credentials,
+    credentials::ControlCredentials,
     decide::observed::{Moment, Pod},
-    host::{Answer, CallError, CallId, Host, Request, Revision},
+    host::{CallId, HostError, HostRequest, HostResponse, ReconcilerHost, StatefulSetRevision},
     pods::{GroupKey, PodCache, describe, ip},
-    reconciler::{GroupReconciler, Input, Observation},
+    reconciler::{GroupReconciler, Observation, ReconcilerInput},
 };
 use crate::context::Context;
 
@@ -30,7 +30,7 @@ pub async fn run(
     context: Context,
     group: BrokerGroup,
     pods: PodCache,
-    credentials: Credentials,
+    credentials: ControlCredentials,
     spec_changed: Arc<Notify>,
     observations: watch::Sender<Option<Observation>>,
     stop: CancellationToken,
@@ -45,7 +45,7 @@ async fn reconcile(
     context: Context,
     group: BrokerGroup,
     pods: PodCache,
-    credentials: Credentials,
+    credentials: ControlCredentials,
     spec_changed: &Notify,
     observations: watch::Sender<Option<Observation>>,
 ) {
@@ -64,11 +64,11 @@ async fn reconcile(
     info!(namespace = key.0, group = key.1, "reconciling the group");
     let (answers, mut answered) = mpsc::unbounded_channel();
     let brokers = Brokers::new(credentials, context.settings.control_port);
-    let clients = Arc::new(Clients { namespace: key.0.clone(), api, pods, brokers });
+    let clients = Arc::new(ReconcilerClients { namespace: key.0.clone(), api, pods, brokers });
     let (calls, last_call) = (BTreeMap::new(), 0);
     let mut host = TaskHost { context, clients, answers, calls, last_call, observations };
     let mut reconciler = GroupReconciler::new(group, revision, host.now());
-    let mut input = Input::Wake;
+    let mut input = ReconcilerInput::Wake;
     loop {
         reconciler.step(input, &mut host);
         if reconciler.is_deleted() {
@@ -78,54 +78,54 @@ async fn reconcile(
         input = tokio::select! {
             Some((call, answer)) = answered.recv() => {
                 host.calls.remove(&call);
-                Input::Answer { call, answer }
+                ReconcilerInput::Answer { call, answer }
             }
             changed = pod_changes.recv() => match changed {
-                Ok(changed) if changed != key => Input::Wake,
+                Ok(changed) if changed != key => ReconcilerInput::Wake,
                 // If some changes were missed, one of them may have been in this group.
-                _ => Input::PodChanged,
+                _ => ReconcilerInput::PodChanged,
             },
-            () = spec_changed.notified() => Input::SpecChanged,
-            () = tokio::time::sleep(reconciler.next_wake().since(host.now())) => Input::Wake,
+            () = spec_changed.notified() => ReconcilerInput::SpecChanged,
+            () = tokio::time::sleep(reconciler.next_wake().since(host.now())) => ReconcilerInput::Wake,
         };
     }
 }
 
 /// The clients for the reconciler's calls.
-struct Clients {
+struct ReconcilerClients {
     namespace: String,
     api: GroupApi,
     pods: PodCache,
     brokers: Brokers,
 }
 
-impl Clients {
-    async fn call(&self, request: Request) -> Result<Answer, CallError> {
+impl ReconcilerClients {
+    async fn call(&self, request: HostRequest) -> Result<HostResponse, HostError> {
         let (member, request) = match request {
-            Request::Api(request) => return self.api.call(request).await,
-            Request::Broker { member, request } => (member, request),
+            HostRequest::Api(request) => return self.api.call(request).await,
+            HostRequest::Broker { member, request } => (member, request),
         };
         let ip = self.pods.get(&self.namespace, &member).and_then(|pod| ip(&pod));
-        let ip = ip.ok_or_else(|| CallError::Failed(format!("pod {member} has no address")))?;
+        let ip = ip.ok_or_else(|| HostError::Failed(format!("pod {member} has no address")))?;
         let answer = self.brokers.call(&member, &ip, request).await;
         answer.map_err(|error| match error {
-            CallError::Unauthenticated => error,
-            _ => CallError::Failed(format!("{member}: {error}")),
+            HostError::Unauthenticated => error,
+            _ => HostError::Failed(format!("{member}: {error}")),
         })
     }
 }
 
 struct TaskHost {
     context: Context,
-    clients: Arc<Clients>,
-    answers: mpsc::UnboundedSender<(CallId, Result<Answer, CallError>)>,
+    clients: Arc<ReconcilerClients>,
+    answers: mpsc::UnboundedSender<(CallId, Result<HostResponse, HostError>)>,
     /// The unanswered calls.
     calls: BTreeMap<CallId, AbortOnDropHandle<()>>,
     last_call: u64,
     observations: watch::Sender<Option<Observation>>,
 }
 
-impl Host for TaskHost {
+impl ReconcilerHost for TaskHost {
     fn now(&self) -> Moment {
         self.context.clock.now()
     }
@@ -140,22 +140,22 @@ impl Host for TaskHost {
         self.context.active_lease.is_held()
     }
 
-    fn pod(&self, name: &str, revision: Option<&Revision>) -> Option<Pod> {
+    fn pod(&self, name: &str, revision: Option<&StatefulSetRevision>) -> Option<Pod> {
         self.clients.pods.get(&self.clients.namespace, name).map(|pod| describe(&pod, revision))
     }
 
-    fn call(&mut self, request: Request, timeout: Duration) -> CallId {
+    fn call(&mut self, request: HostRequest, timeout: Duration) -> CallId {
         self.last_call += 1;
         let call = CallId(self.last_call);
         let (clients, answers) = (self.clients.clone(), self.answers.clone());
         let task = async move {
             let callee = match &request {
-                Request::Api(_) => "the API server".to_owned(),
-                Request::Broker { member, .. } => member.clone(),
+                HostRequest::Api(_) => "the API server".to_owned(),
+                HostRequest::Broker { member, .. } => member.clone(),
             };
             let answer = match tokio::time::timeout(timeout, clients.call(request)).await {
                 Ok(answer) => answer,
-                Err(_) => Err(CallError::Failed(format!(
+                Err(_) => Err(HostError::Failed(format!(
                     "{callee} did not answer within {}",
                     mainstay_record::format_duration(timeout)
                 ))),

@@ -20,10 +20,10 @@ use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{Candidate, ObservedLease, Step, Timing};
+use super::{LeaseCandidate, LeaseStep, LeaseTiming, ObservedLease};
 use crate::{
     api_error::{brief, is_conflict},
-    context::Clock,
+    context::OperatorClock,
     group::decide::observed::Moment,
 };
 
@@ -32,11 +32,11 @@ use crate::{
 pub struct ActiveLease {
     until_millis: Arc<AtomicU64>,
     checked_millis: Arc<AtomicU64>,
-    clock: Clock,
+    clock: OperatorClock,
 }
 
 impl ActiveLease {
-    pub fn new(clock: Clock) -> Self {
+    pub fn new(clock: OperatorClock) -> Self {
         Self { until_millis: Arc::default(), checked_millis: Arc::default(), clock }
     }
 
@@ -84,8 +84,8 @@ pub struct LeaderElector {
     api: Api<Lease>,
     name: String,
     identity: String,
-    timing: Timing,
-    candidate: Candidate,
+    timing: LeaseTiming,
+    candidate: LeaseCandidate,
     active_lease: ActiveLease,
     /// The lease, if the last attempt has written it. A renewal then takes only one call.
     written: Option<Lease>,
@@ -105,10 +105,10 @@ impl LeaderElector {
         api: Api<Lease>,
         name: String,
         identity: String,
-        timing: Timing,
+        timing: LeaseTiming,
         active_lease: ActiveLease,
     ) -> Self {
-        let candidate = Candidate::new(identity.clone(), timing);
+        let candidate = LeaseCandidate::new(identity.clone(), timing);
         Self { api, name, identity, timing, candidate, active_lease, written: None }
     }
 
@@ -212,7 +212,7 @@ impl LeaderElector {
                 .map_or(self.timing.lease_duration, Duration::from_secs),
         });
         let step = self.candidate.next_step(observed.as_ref(), self.active_lease.clock.now());
-        if step == Step::Wait {
+        if step == LeaseStep::Wait {
             return Ok(());
         }
         self.active_lease.set(self.candidate.held_until());
@@ -234,14 +234,14 @@ impl LeaderElector {
         Ok(())
     }
 
-    fn lease_to_write(&self, lease: Option<Lease>, step: Step) -> Lease {
+    fn lease_to_write(&self, lease: Option<Lease>, step: LeaseStep) -> Lease {
         let mut lease = lease.unwrap_or_else(|| Lease {
             metadata: ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() },
             spec: None,
         });
         let now = MicroTime(Timestamp::now());
         let spec = lease.spec.get_or_insert_with(LeaseSpec::default);
-        if step == Step::Acquire {
+        if step == LeaseStep::Acquire {
             spec.acquire_time = Some(now.clone());
             spec.lease_transitions = Some(spec.lease_transitions.unwrap_or(0).saturating_add(1));
         }

@@ -9,8 +9,8 @@
 //! longer one. Until that write has succeeded, the holder may have to pause. It gives up only if another operator has
 //! taken over, or if the extended deadline passes without a renewal.
 //!
-//! The rules are in [`Candidate`], which is pure. The operator applies them to a Kubernetes Lease in `elector`, and the
-//! simulation applies them to a simulated one.
+//! The rules are in [`LeaseCandidate`], which is pure. The operator applies them to a Kubernetes Lease in `elector`,
+//! and the simulation applies them to a simulated one.
 
 #[cfg(feature = "controller")]
 pub mod elector;
@@ -24,7 +24,7 @@ const SLOW_MEMORY: Duration = Duration::from_secs(120);
 
 /// Timing of the election. `renew_deadline < lease_duration` keeps two operators from acting at the same time.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct LeaseTiming {
     /// How long a lease must have been unchanged before another operator takes it over.
     pub lease_duration: Duration,
     /// How long the holder acts without a successful renewal.
@@ -37,7 +37,7 @@ pub struct Timing {
 
 /// The holder goes on while each call takes up to 8 s: two renewals in a row then fit into the extended deadline. The
 /// 10 s of client-go would allow for half of that.
-impl Default for Timing {
+impl Default for LeaseTiming {
     fn default() -> Self {
         Self {
             lease_duration: Duration::from_secs(6),
@@ -48,7 +48,7 @@ impl Default for Timing {
     }
 }
 
-impl Timing {
+impl LeaseTiming {
     /// How long one call to the API server may take. After a call that is never answered, there is time for another.
     pub fn call_timeout(self) -> Duration {
         (self.renew_deadline + self.slow_extension) / 2
@@ -66,7 +66,7 @@ pub struct ObservedLease {
 
 /// The next step for the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum LeaseStep {
     Acquire,
     Renew,
     Wait,
@@ -76,9 +76,9 @@ pub enum Step {
 /// attempt has written it, and writes it if [`next_step`](Self::next_step) says so. An attempt that fails changes
 /// nothing.
 #[derive(Debug)]
-pub struct Candidate {
+pub struct LeaseCandidate {
     identity: String,
-    timing: Timing,
+    timing: LeaseTiming,
     /// Version of another operator's lease, and when it was first observed.
     observed: Option<(String, Moment)>,
     /// When the last write was about to be sent.
@@ -89,8 +89,8 @@ pub struct Candidate {
     lost_at: Moment,
 }
 
-impl Candidate {
-    pub fn new(identity: String, timing: Timing) -> Self {
+impl LeaseCandidate {
+    pub fn new(identity: String, timing: LeaseTiming) -> Self {
         let never = Moment::default();
         Self {
             identity,
@@ -138,16 +138,16 @@ impl Candidate {
     }
 
     /// The next step, given the lease as it is now; `None` if it does not exist.
-    pub fn next_step(&mut self, lease: Option<&ObservedLease>, now: Moment) -> Step {
+    pub fn next_step(&mut self, lease: Option<&ObservedLease>, now: Moment) -> LeaseStep {
         let step = self.compare(lease, now);
         // Another operator may have acquired and released the lease while this one paused.
         let was_interrupted =
-            step == Step::Acquire && now >= self.held_until && self.lost_at > Moment::default();
-        if step == Step::Wait || was_interrupted {
+            step == LeaseStep::Acquire && now >= self.held_until && self.lost_at > Moment::default();
+        if step == LeaseStep::Wait || was_interrupted {
             self.resign();
-            return Step::Wait;
+            return LeaseStep::Wait;
         }
-        if step == Step::Renew && now.since(self.sent) > self.timing.retry_period * 2 {
+        if step == LeaseStep::Renew && now.since(self.sent) > self.timing.retry_period * 2 {
             self.slow_until = now.plus(SLOW_MEMORY);
         }
         self.sent = now;
@@ -156,25 +156,25 @@ impl Candidate {
         step
     }
 
-    fn compare(&mut self, lease: Option<&ObservedLease>, now: Moment) -> Step {
-        let Some(lease) = lease else { return Step::Acquire };
+    fn compare(&mut self, lease: Option<&ObservedLease>, now: Moment) -> LeaseStep {
+        let Some(lease) = lease else { return LeaseStep::Acquire };
         let Some(holder) = lease.holder.as_deref().filter(|holder| !holder.is_empty()) else {
-            return Step::Acquire;
+            return LeaseStep::Acquire;
         };
         if holder == self.identity {
-            return Step::Renew;
+            return LeaseStep::Renew;
         }
         match &self.observed {
             Some((version, since)) if *version == lease.version => {
                 if now.since(*since) >= lease.duration {
-                    Step::Acquire
+                    LeaseStep::Acquire
                 } else {
-                    Step::Wait
+                    LeaseStep::Wait
                 }
             }
             _ => {
                 self.observed = Some((lease.version.clone(), now));
-                Step::Wait
+                LeaseStep::Wait
             }
         }
     }
@@ -196,38 +196,38 @@ mod tests {
         }
     }
 
-    fn candidate() -> Candidate {
-        Candidate::new("a".to_owned(), Timing::default())
+    fn candidate() -> LeaseCandidate {
+        LeaseCandidate::new("a".to_owned(), LeaseTiming::default())
     }
 
     #[test]
     fn a_free_lease_is_acquired_and_an_own_lease_is_renewed() {
         let mut candidate = candidate();
-        assert_eq!(candidate.next_step(None, at(0)), Step::Acquire);
-        assert_eq!(candidate.next_step(Some(&held("", "1")), at(0)), Step::Acquire);
-        assert_eq!(candidate.next_step(Some(&held("a", "2")), at(0)), Step::Renew);
+        assert_eq!(candidate.next_step(None, at(0)), LeaseStep::Acquire);
+        assert_eq!(candidate.next_step(Some(&held("", "1")), at(0)), LeaseStep::Acquire);
+        assert_eq!(candidate.next_step(Some(&held("a", "2")), at(0)), LeaseStep::Renew);
     }
 
     #[test]
     fn another_operators_lease_is_acquired_only_after_it_was_unchanged_for_its_duration() {
         let mut candidate = candidate();
-        assert_eq!(candidate.next_step(Some(&held("b", "1")), at(100)), Step::Wait);
-        assert_eq!(candidate.next_step(Some(&held("b", "1")), at(109)), Step::Wait);
-        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(110)), Step::Wait, "it was renewed");
-        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(119)), Step::Wait);
-        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(120)), Step::Acquire);
+        assert_eq!(candidate.next_step(Some(&held("b", "1")), at(100)), LeaseStep::Wait);
+        assert_eq!(candidate.next_step(Some(&held("b", "1")), at(109)), LeaseStep::Wait);
+        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(110)), LeaseStep::Wait, "it was renewed");
+        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(119)), LeaseStep::Wait);
+        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(120)), LeaseStep::Acquire);
     }
 
     #[test]
     fn a_lease_is_held_from_before_the_write_until_another_operator_has_it() {
         let mut candidate = candidate();
-        assert_eq!(candidate.next_step(None, at(11)), Step::Acquire);
+        assert_eq!(candidate.next_step(None, at(11)), LeaseStep::Acquire);
         assert_eq!(candidate.held_until(), at(0), "it is not written yet");
         candidate.written();
         assert_eq!(candidate.held_until(), at(15));
-        assert_eq!(candidate.next_step(Some(&held("a", "1")), at(12)), Step::Renew);
+        assert_eq!(candidate.next_step(Some(&held("a", "1")), at(12)), LeaseStep::Renew);
         assert_eq!(candidate.held_until(), at(15), "an attempt without an answer changes nothing");
-        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(12)), Step::Wait);
+        assert_eq!(candidate.next_step(Some(&held("b", "2")), at(12)), LeaseStep::Wait);
         assert_eq!(candidate.held_until(), at(0));
     }
 
@@ -235,7 +235,7 @@ mod tests {
     fn a_slow_renewal_extends_the_lease_for_a_while() {
         let mut candidate = candidate();
         let mut renew = |second| {
-            assert_eq!(candidate.next_step(Some(&held("a", "1")), at(second)), Step::Renew);
+            assert_eq!(candidate.next_step(Some(&held("a", "1")), at(second)), LeaseStep::Renew);
             let while_writing = candidate.held_until();
             candidate.written();
             (candidate.lease_duration().as_secs(), while_writing, candidate.held_until())
@@ -252,7 +252,7 @@ mod tests {
             let mut candidate = candidate();
             candidate.next_step(None, at(1));
             candidate.written();
-            if candidate.next_step(Some(&held(holder, "1")), at(9)) != Step::Wait {
+            if candidate.next_step(Some(&held(holder, "1")), at(9)) != LeaseStep::Wait {
                 candidate.written();
             }
             assert_eq!(candidate.is_lost(at(10)), is_lost, "{holder}");
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_holder_stops_before_another_operator_takes_over() {
-        let timing = Timing::default();
+        let timing = LeaseTiming::default();
         assert!(
             timing.renew_deadline < timing.lease_duration && timing.retry_period < timing.renew_deadline / 3
         );

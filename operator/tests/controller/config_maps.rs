@@ -5,7 +5,7 @@ use mainstay_operator::{
         config_cleanup::delete_unused,
         resources::{Identity, Plan, read_spec},
     },
-    context::Clock,
+    context::OperatorClock,
     leader_election::elector::ActiveLease,
 };
 use serde_json::{Value, json};
@@ -169,7 +169,7 @@ async fn an_operator_that_is_not_active_deletes_no_config_map() {
 
     let active = context(api.client(), 1);
     let mut inactive = active.clone();
-    inactive.active_lease = ActiveLease::new(Clock::start());
+    inactive.active_lease = ActiveLease::new(OperatorClock::start());
     delete_unused(&inactive, &plan).await.expect("not an error");
     assert_eq!(left(), 2);
     delete_unused(&active, &plan).await.expect("the chart allows it");

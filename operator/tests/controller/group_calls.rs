@@ -8,12 +8,12 @@ use mainstay_crds::{BrokerGroup, group::OrderKind};
 use mainstay_operator::group::{
     api::GroupApi,
     brokers::Brokers,
-    credentials::Credentials,
+    credentials::ControlCredentials,
     decide::{
         observed::{Epoch, NodeId},
         pod_failure::{EventQuery, EventSubject},
     },
-    host::{Answer, ApiRequest, BrokerRequest, CallError},
+    host::{ApiRequest, BrokerRequest, HostError, HostResponse},
 };
 use mainstay_proto::{control::AdoptMembershipRequest, token::Token};
 use serde_json::json;
@@ -45,13 +45,15 @@ async fn a_status_is_written_only_if_the_group_has_not_changed() {
     let (mut object, calls) = group(&api).await;
     object.status.get_or_insert_default().epoch = Some(1);
     let write = |object: &BrokerGroup| calls.call(ApiRequest::WriteStatus(Box::new(object.clone())));
-    let Ok(Answer::Group(written)) = write(&object).await else { panic!("nothing prevents it") };
+    let Ok(HostResponse::Group(written)) = write(&object).await else { panic!("nothing prevents it") };
     assert_eq!(written.status, object.status);
-    assert_eq!(write(&object).await.err(), Some(CallError::Conflict), "it has the old version");
-    let Ok(Answer::Group(read)) = calls.call(ApiRequest::ReadGroup).await else { panic!("it is there") };
+    assert_eq!(write(&object).await.err(), Some(HostError::Conflict), "it has the old version");
+    let Ok(HostResponse::Group(read)) = calls.call(ApiRequest::ReadGroup).await else {
+        panic!("it is there")
+    };
     assert_eq!(*read, *written);
     api.remove(GROUP);
-    assert_eq!(calls.call(ApiRequest::ReadGroup).await.err(), Some(CallError::NotFound));
+    assert_eq!(calls.call(ApiRequest::ReadGroup).await.err(), Some(HostError::NotFound));
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,9 +84,9 @@ async fn only_evictions_depend_on_pod_disruption_budgets() {
     let evict = ApiRequest::EvictPod { name: name.clone(), uid: uid.clone() };
     api.refuse_evictions(Some(BUDGET_SPENT));
     let refused = calls.call(evict.clone()).await;
-    assert!(matches!(&refused, Err(CallError::Failed(why)) if why.contains("budget")), "{refused:?}");
+    assert!(matches!(&refused, Err(HostError::Failed(why)) if why.contains("budget")), "{refused:?}");
     api.refuse_evictions(Some(SEVERAL_BUDGETS));
-    assert_eq!(calls.call(evict).await.err(), Some(CallError::SeveralBudgets));
+    assert_eq!(calls.call(evict).await.err(), Some(HostError::SeveralBudgets));
     assert!(api.get(&path).is_some());
     calls.call(ApiRequest::DeletePod { name, uid }).await.expect("nothing prevents it");
     assert!(api.get(&path).is_none());
@@ -92,22 +94,22 @@ async fn only_evictions_depend_on_pod_disruption_budgets() {
     api.refuse_evictions(None);
     let (name, uid) = put();
     let other = ApiRequest::EvictPod { name: name.clone(), uid: "another".to_owned() };
-    assert_eq!(calls.call(other).await.err(), Some(CallError::Conflict));
+    assert_eq!(calls.call(other).await.err(), Some(HostError::Conflict));
     let budget = "/apis/policy/v1/namespaces/default/poddisruptionbudgets/orders-0";
     let status =
         json!({ "disruptionsAllowed": 0, "disruptedPods": { "orders-0-1": "2026-05-01T10:00:00Z" } });
     let metadata = json!({ "name": "orders-0", "namespace": "default" });
     api.put(budget, json!({ "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata, "status": status }));
     let refused = calls.call(ApiRequest::EvictPod { name: name.clone(), uid: uid.clone() }).await;
-    assert_eq!(refused.err(), Some(CallError::BudgetTaken { pod: name.clone() }));
+    assert_eq!(refused.err(), Some(HostError::BudgetTaken { pod: name.clone() }));
     api.remove(budget);
     assert!(api.get(&path).is_some());
     calls.call(ApiRequest::EvictPod { name, uid }).await.expect("nothing prevents it");
     assert!(api.get(&path).is_none());
 }
 
-fn tokens(current: &str) -> Credentials {
-    let credentials = Credentials::default();
+fn tokens(current: &str) -> ControlCredentials {
+    let credentials = ControlCredentials::default();
     credentials.tokens.set_current(Token::new(current).expect("is printable"));
     credentials
 }
@@ -137,7 +139,7 @@ async fn the_newest_event_that_explains_a_failure_is_read() {
     for (subject, expected) in [(EventSubject::Claim, Some("b")), (EventSubject::StatefulSet, None)] {
         let query = EventQuery { member: "orders-0-1".to_owned(), subject };
         let answer = calls.call(ApiRequest::ReadFailure(query.clone())).await;
-        let Ok(Answer::Failure(found)) = answer else { panic!("nothing prevents it: {answer:?}") };
+        let Ok(HostResponse::Failure(found)) = answer else { panic!("nothing prevents it: {answer:?}") };
         assert!(found.as_ref().is_none_or(|event| event.query == query));
         assert_eq!(found.map(|event| event.note).as_deref(), expected);
     }
@@ -157,7 +159,7 @@ async fn brokers_get_orders_and_forced_memberships() {
         |epoch| BrokerRequest::Elect { kind, epoch, as_of_clock_ms: 5, valid: Duration::from_secs(2) };
     call(1, elect(2)).await.expect("nothing prevents it");
     let refused = call(1, elect(2)).await;
-    assert!(matches!(&refused, Err(CallError::Failed(why)) if why.contains("stale")), "{refused:?}");
+    assert!(matches!(&refused, Err(HostError::Failed(why)) if why.contains("stale")), "{refused:?}");
     let epoch = Epoch { number: 2, candidate: 1 };
     let duration = Duration::from_secs(3);
     let lease = BrokerRequest::GrantLease { epoch, as_of_clock_ms: 5, duration };
@@ -170,14 +172,14 @@ async fn brokers_get_orders_and_forced_memberships() {
     let sent = AdoptMembershipRequest { version: 2, node_ids: vec![1, 2, 9], min_in_sync: Some(3) };
     assert_eq!(group.forced_memberships(), [(0, sent)]);
 
-    let Ok(Answer::Report(report)) = call(0, BrokerRequest::Status).await else { panic!("it answers") };
+    let Ok(HostResponse::Report(report)) = call(0, BrokerRequest::Status).await else { panic!("it answers") };
     assert_eq!(Some(report.node), NodeId::new(1));
     let other = brokers.call("orders-0-2", &group.ip(0).to_string(), BrokerRequest::Status).await;
     assert!(other.is_err(), "another broker has the address: {other:?}");
 
     let stranger = Brokers::new(tokens("wrong"), group.port);
     let refused = stranger.call("orders-0-0", &group.ip(0).to_string(), BrokerRequest::Status).await;
-    assert_eq!(refused.err(), Some(CallError::Unauthenticated));
+    assert_eq!(refused.err(), Some(HostError::Unauthenticated));
 }
 
 #[tokio::test(start_paused = true)]

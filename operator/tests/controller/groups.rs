@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use mainstay_crds::{
     BrokerGroup,
-    cluster::Mode,
+    cluster::SpecMode,
     group::{BrokerGroupStatus, RecordedVoters},
 };
 use mainstay_operator::cluster::resources::{
@@ -27,7 +27,8 @@ fn written(plan: &Plan, formed: usize) -> Vec<BrokerGroup> {
     let mut groups: Vec<BrokerGroup> =
         groups.map(|object| serde_json::from_value(object.body).expect("fits the type")).collect();
     for group in &mut groups[..formed] {
-        let voters = RecordedVoters { version: 1, mode: Mode::Raft, write_quorum: 2, node_ids: Vec::new() };
+        let voters =
+            RecordedVoters { version: 1, mode: SpecMode::Raft, write_quorum: 2, node_ids: Vec::new() };
         group.status = Some(BrokerGroupStatus { voters: Some(voters), ..BrokerGroupStatus::default() });
     }
     groups

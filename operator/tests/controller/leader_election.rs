@@ -8,9 +8,9 @@ use std::{
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
 use mainstay_operator::{
-    context::Clock,
+    context::OperatorClock,
     leader_election::{
-        Timing,
+        LeaseTiming,
         elector::{ActiveLease, LeaderElector},
     },
 };
@@ -25,8 +25,8 @@ use crate::support::{api::FakeApi, eventually};
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases/mainstay";
 
 fn elector(api: &FakeApi, identity: &str) -> (LeaderElector, ActiveLease) {
-    let active_lease = ActiveLease::new(Clock::start());
-    let timing = Timing {
+    let active_lease = ActiveLease::new(OperatorClock::start());
+    let timing = LeaseTiming {
         lease_duration: Duration::from_secs(2),
         renew_deadline: Duration::from_millis(1200),
         slow_extension: Duration::ZERO,

@@ -1,7 +1,7 @@
 //! The observed state of a pod.
 
 use k8s_openapi::api::core::v1::Pod;
-use mainstay_operator::group::{decide::observed::PodState, host::Revision, pods::describe};
+use mainstay_operator::group::{decide::observed::PodState, host::StatefulSetRevision, pods::describe};
 use serde_json::{Value, json};
 
 /// The state of a pod with this status.
@@ -65,13 +65,13 @@ fn a_container_that_is_not_the_broker_is_named_if_it_fails() {
 
 #[test]
 fn a_pod_is_outdated_if_the_newest_revision_differs_in_what_it_needs() {
-    let newest = Revision {
+    let newest = StatefulSetRevision {
         generation: Some(1),
         name: "3".to_owned(),
         equal: vec!["2".to_owned()],
         outdated_claims: Vec::new(),
     };
-    let is_outdated = |own: &str, newest: Option<&Revision>| {
+    let is_outdated = |own: &str, newest: Option<&StatefulSetRevision>| {
         let labels = json!({ "controller-revision-hash": own });
         let pod: Pod = serde_json::from_value(json!({ "metadata": { "labels": labels } })).expect("fits");
         describe(&pod, newest).outdated

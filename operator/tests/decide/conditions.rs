@@ -1,7 +1,7 @@
 //! The reasons in the conditions: disks, pods that do not run, and replicas on one node.
 
 use mainstay_operator::group::decide::{
-    action::Action,
+    action::GroupAction,
     decide,
     memory::Memory,
     observed::{DiskState, Mode, Observed, PodState},
@@ -71,7 +71,7 @@ fn progress_in_the_text_of_a_problem_is_published_rarely() {
     for second in 3..63 {
         report_of(&mut observed, 1).problem = format!("receives log and snapshot: {second} of 900 MiB");
         let decision = decide(&observed, &memory, at(second * 1000));
-        writes += decision.actions.iter().filter(|action| matches!(action, Action::Publish(_))).count();
+        writes += decision.actions.iter().filter(|action| matches!(action, GroupAction::Publish(_))).count();
         execute(&mut observed, &decision.actions);
         memory = decision.memory;
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstay_crds::group::OrderKind;
 use mainstay_operator::group::decide::{
     NO_LEADER_INTERVAL,
-    action::Action,
+    action::GroupAction,
     decide, election,
     memory::Memory,
     observed::{Mode, Observed, Role},
@@ -63,7 +63,8 @@ fn raft_groups_elect_by_themselves() {
     assert_eq!(decision.requeue_after, NO_LEADER_INTERVAL);
     assert!(!published(&decision).writable);
     assert_eq!(published(&decision).leader.as_deref(), Some("orders-0-0"));
-    let routable = |action: &Action| matches!(action, Action::Label { routable: true, role: None, .. });
+    let routable =
+        |action: &GroupAction| matches!(action, GroupAction::Label { routable: true, role: None, .. });
     assert_eq!(
         decision.actions.iter().filter(|a| routable(a)).count(),
         2,
@@ -121,7 +122,7 @@ fn a_silent_leader_that_followers_report_is_not_replaced_at_once() {
             break;
         }
         assert!(
-            !decision.actions.iter().any(|action| matches!(action, Action::Label { .. })),
+            !decision.actions.iter().any(|action| matches!(action, GroupAction::Label { .. })),
             "{decision:?}"
         );
         memory = decision.memory;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_crds::cluster::Mode as SpecMode;
+use mainstay_crds::cluster::SpecMode;
 use mainstay_operator::group::decide::{
-    action::Action,
+    action::GroupAction,
     decide,
     membership::REPLACEMENT_DELAY,
     memory::Memory,
@@ -28,9 +28,9 @@ fn raw(voters: &[NodeId]) -> Vec<u64> {
     voters.iter().map(|voter| voter.get()).collect()
 }
 
-fn recorded(actions: &[Action]) -> Vec<Membership> {
-    let record = |action: &Action| match action {
-        Action::RecordForcedMembership { version, voters, min_in_sync, .. } => {
+fn recorded(actions: &[GroupAction]) -> Vec<Membership> {
+    let record = |action: &GroupAction| match action {
+        GroupAction::RecordForcedMembership { version, voters, min_in_sync, .. } => {
             Some((*version, raw(voters), *min_in_sync))
         }
         _ => None,
@@ -38,9 +38,9 @@ fn recorded(actions: &[Action]) -> Vec<Membership> {
     actions.iter().filter_map(record).collect()
 }
 
-fn sent(actions: &[Action]) -> Vec<(String, Membership)> {
-    let send = |action: &Action| match action {
-        Action::SendForcedMembership { member, version, voters, min_in_sync } => {
+fn sent(actions: &[GroupAction]) -> Vec<(String, Membership)> {
+    let send = |action: &GroupAction| match action {
+        GroupAction::SendForcedMembership { member, version, voters, min_in_sync } => {
             Some((member.clone(), (*version, raw(voters), *min_in_sync)))
         }
         _ => None,
@@ -206,7 +206,7 @@ fn a_recorded_version_is_not_used_again() {
     let (mut observed, mut memory) = pair_without_follower();
     let first = all_recorded(&observed, &mut memory, 10..21);
     assert_eq!(first, [(2, vec![1, 9], 2)]);
-    let record = Action::RecordForcedMembership {
+    let record = GroupAction::RecordForcedMembership {
         version: 2,
         voters: vec![node_id(1), node_id(9)],
         min_in_sync: 2,

@@ -5,16 +5,17 @@ use std::time::Duration;
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use mainstay_crds::{
     BrokerGroupStatus,
-    cluster::Mode as SpecMode,
-    group::{ForcedMembership, Order, OrderKind},
+    cluster::SpecMode,
+    group::{ForcedMembership, OrderKind, RecordedOrder},
 };
 use mainstay_operator::group::decide::{
-    Decision,
-    action::Action,
+    GroupDecision,
+    action::GroupAction,
     decide,
     memory::Memory,
     observed::{
-        DiskState, Epoch, Member, Mode, Moment, NodeId, Observed, Pod, PodState, Replication, Report, Role,
+        DiskState, Epoch, GroupReplication, Mode, Moment, NodeId, Observed, ObservedMember, Pod, PodState,
+        Report, Role,
     },
 };
 
@@ -71,7 +72,7 @@ pub(crate) fn report(node: u64, role: Role) -> Report {
 
 /// A group whose members have started and which has never had a leader.
 pub(crate) fn fresh(mode: Mode, replicas: u64) -> Observed {
-    let member = |ordinal: u64| Member {
+    let member = |ordinal: u64| ObservedMember {
         name: format!("orders-0-{ordinal}"),
         ordinal: ordinal as usize,
         pod: Some(Pod {
@@ -89,7 +90,7 @@ pub(crate) fn fresh(mode: Mode, replicas: u64) -> Observed {
         refuses_credentials: false,
     };
     Observed {
-        wanted: Replication { replicas: replicas as usize, mode },
+        wanted: GroupReplication { replicas: replicas as usize, mode },
         addresses: None,
         actions: Default::default(),
         failover_delay: Duration::ZERO,
@@ -129,10 +130,10 @@ pub(crate) fn led(mode: Mode, replicas: u64, leader: usize, number: u64) -> Obse
 }
 
 /// Applies labels, status, orders and forced memberships to the observation, as the executor would.
-pub(crate) fn execute(observed: &mut Observed, actions: &[Action]) {
+pub(crate) fn execute(observed: &mut Observed, actions: &[GroupAction]) {
     for action in actions {
         match action {
-            Action::Label { member, role, routable, .. } => {
+            GroupAction::Label { member, role, routable, .. } => {
                 let member = observed.members.iter_mut().find(|m| m.name == *member).expect("known");
                 let pod = member.pod.as_mut().expect("has a pod");
                 pod.routable = *routable;
@@ -140,16 +141,16 @@ pub(crate) fn execute(observed: &mut Observed, actions: &[Action]) {
                     pod.role_label = Some((*role).to_owned());
                 }
             }
-            Action::Publish(status) => {
+            GroupAction::Publish(status) => {
                 let (order, membership) =
                     (observed.recorded.order.clone(), observed.recorded.membership.clone());
                 observed.recorded = (**status).clone();
                 observed.recorded.order = order;
                 observed.recorded.membership = membership;
             }
-            Action::Order { epoch, supersedes, member, kind, reason, .. } => {
+            GroupAction::Order { epoch, supersedes, member, kind, reason, .. } => {
                 assert_eq!(*supersedes, observed.ordered_epoch(), "an order supersedes the recorded one");
-                observed.recorded.order = Some(Order {
+                observed.recorded.order = Some(RecordedOrder {
                     epoch: *epoch as i64,
                     member: member.clone(),
                     kind: *kind,
@@ -157,7 +158,7 @@ pub(crate) fn execute(observed: &mut Observed, actions: &[Action]) {
                     issued_at: Time(observed.wall_clock),
                 });
             }
-            Action::RecordForcedMembership { version, voters, min_in_sync, reason } => {
+            GroupAction::RecordForcedMembership { version, voters, min_in_sync, reason } => {
                 assert!(*version > observed.forced_version(), "a version is used once");
                 observed.recorded.membership = Some(ForcedMembership {
                     version: *version as i64,
@@ -195,38 +196,39 @@ pub(crate) fn stop(observed: &mut Observed, ordinal: usize) {
     }
 }
 
-pub(crate) fn orders(decision: &Decision) -> Vec<(u64, String, OrderKind)> {
+pub(crate) fn orders(decision: &GroupDecision) -> Vec<(u64, String, OrderKind)> {
     decision
         .actions
         .iter()
         .filter_map(|action| match action {
-            Action::Order { epoch, member, kind, .. } => Some((*epoch, member.clone(), *kind)),
+            GroupAction::Order { epoch, member, kind, .. } => Some((*epoch, member.clone(), *kind)),
             _ => None,
         })
         .collect()
 }
 
 /// The leases that are granted, each with the clock reading that it counts from.
-pub(crate) fn granted_leases(decision: &Decision) -> Vec<(NodeId, u64)> {
+pub(crate) fn granted_leases(decision: &GroupDecision) -> Vec<(NodeId, u64)> {
     decision
         .actions
         .iter()
         .filter_map(|action| match action {
-            Action::GrantLease { node, as_of_clock_ms, .. } => Some((*node, *as_of_clock_ms)),
+            GroupAction::GrantLease { node, as_of_clock_ms, .. } => Some((*node, *as_of_clock_ms)),
             _ => None,
         })
         .collect()
 }
 
-pub(crate) fn events(decision: &Decision) -> Vec<&'static str> {
-    let reason =
-        |action: &Action| if let Action::Event { reason, .. } = action { Some(*reason) } else { None };
+pub(crate) fn events(decision: &GroupDecision) -> Vec<&'static str> {
+    let reason = |action: &GroupAction| {
+        if let GroupAction::Event { reason, .. } = action { Some(*reason) } else { None }
+    };
     decision.actions.iter().filter_map(reason).collect()
 }
 
-pub(crate) fn published(decision: &Decision) -> &BrokerGroupStatus {
-    fn status(action: &Action) -> Option<&BrokerGroupStatus> {
-        if let Action::Publish(status) = action { Some(status) } else { None }
+pub(crate) fn published(decision: &GroupDecision) -> &BrokerGroupStatus {
+    fn status(action: &GroupAction) -> Option<&BrokerGroupStatus> {
+        if let GroupAction::Publish(status) = action { Some(status) } else { None }
     }
     decision.actions.iter().find_map(status).expect("publishes")
 }

@@ -9,8 +9,11 @@ use mainstay_operator::group::{
         observed::{Mode, Moment, Observed, Pod, Report},
         pod_failure::FailureEvent,
     },
-    host::{Answer, ApiRequest, BrokerRequest, CallError, CallId, Host, Request, Revision},
-    reconciler::{GroupReconciler, Input},
+    host::{
+        ApiRequest, BrokerRequest, CallId, HostError, HostRequest, HostResponse, ReconcilerHost,
+        StatefulSetRevision,
+    },
+    reconciler::{GroupReconciler, ReconcilerInput},
 };
 
 use crate::groups::at;
@@ -18,7 +21,7 @@ use crate::groups::at;
 /// The outcome of a call.
 pub(crate) enum Reaction {
     Answer,
-    Fail(CallError),
+    Fail(HostError),
     /// It is not answered before its timeout.
     Hang,
 }
@@ -33,11 +36,11 @@ pub(crate) struct World {
     /// The newest event about every object, if it explains a failure.
     pub(crate) failure: Option<String>,
     /// Every call except those that only read, and when it was made.
-    pub(crate) calls: Vec<(Moment, Request)>,
+    pub(crate) calls: Vec<(Moment, HostRequest)>,
     /// The calls that were given up.
-    pub(crate) cancelled: Vec<Request>,
+    pub(crate) cancelled: Vec<HostRequest>,
     /// The unanswered calls with their timeouts.
-    open: BTreeMap<CallId, (Request, Moment)>,
+    open: BTreeMap<CallId, (HostRequest, Moment)>,
     last_call: u64,
 }
 
@@ -82,19 +85,19 @@ impl Group {
     }
 
     /// Lets this time pass. `react` decides about every call that has not been answered yet.
-    pub(crate) fn run(&mut self, millis: u64, react: impl Fn(&Request) -> Reaction) {
+    pub(crate) fn run(&mut self, millis: u64, react: impl Fn(&HostRequest) -> Reaction) {
         let end = self.world.now.plus(Duration::from_millis(millis));
         loop {
             let ready = self.world.open.iter().find_map(|(call, (request, timeout))| match react(request) {
                 Reaction::Hang if self.world.now < *timeout => None,
-                Reaction::Hang => Some((*call, Err(CallError::Failed("no answer in time".to_owned())))),
+                Reaction::Hang => Some((*call, Err(HostError::Failed("no answer in time".to_owned())))),
                 Reaction::Fail(error) => Some((*call, Err(error))),
                 Reaction::Answer => Some((*call, Ok(()))),
             });
             if let Some((call, reaction)) = ready {
                 let (request, _) = self.world.open.remove(&call).expect("is open");
                 let answer = reaction.and_then(|()| self.world.answer(request));
-                self.reconciler.step(Input::Answer { call, answer }, &mut self.world);
+                self.reconciler.step(ReconcilerInput::Answer { call, answer }, &mut self.world);
                 continue;
             }
             let timeouts = self.world.open.values().map(|(_, timeout)| *timeout);
@@ -104,7 +107,7 @@ impl Group {
                 return;
             }
             self.world.now = self.world.now.max(next);
-            self.reconciler.step(Input::Wake, &mut self.world);
+            self.reconciler.step(ReconcilerInput::Wake, &mut self.world);
         }
     }
 }
@@ -114,7 +117,7 @@ impl Group {
     pub(crate) fn change_spec(&mut self, change: impl FnOnce(&mut BrokerGroupSpec)) {
         change(&mut self.world.object.spec);
         self.world.write_status(|_| {});
-        self.reconciler.step(Input::SpecChanged, &mut self.world);
+        self.reconciler.step(ReconcilerInput::SpecChanged, &mut self.world);
     }
 }
 
@@ -136,8 +139,8 @@ impl World {
 
     /// Member and epoch of every election that brokers were ordered to hold.
     pub(crate) fn elections(&self) -> Vec<(String, u64)> {
-        let election = |(_, request): &(Moment, Request)| match request {
-            Request::Broker { member, request: BrokerRequest::Elect { epoch, .. } } => {
+        let election = |(_, request): &(Moment, HostRequest)| match request {
+            HostRequest::Broker { member, request: BrokerRequest::Elect { epoch, .. } } => {
                 Some((member.clone(), *epoch))
             }
             _ => None,
@@ -147,62 +150,64 @@ impl World {
 
     /// When leases were granted.
     pub(crate) fn leases(&self) -> Vec<Moment> {
-        let grants = |request: &Request| {
-            matches!(request, Request::Broker { request: BrokerRequest::GrantLease { .. }, .. })
+        let grants = |request: &HostRequest| {
+            matches!(request, HostRequest::Broker { request: BrokerRequest::GrantLease { .. }, .. })
         };
         self.calls.iter().filter(|(_, request)| grants(request)).map(|(at, _)| *at).collect()
     }
 
     /// The calls to the API server that fit.
     pub(crate) fn written(&self, fits: fn(&ApiRequest) -> bool) -> usize {
-        let fits = |request: &Request| matches!(request, Request::Api(request) if fits(request));
+        let fits = |request: &HostRequest| matches!(request, HostRequest::Api(request) if fits(request));
         self.calls.iter().filter(|(_, request)| fits(request)).count()
     }
 
-    fn answer(&mut self, request: Request) -> Result<Answer, CallError> {
+    fn answer(&mut self, request: HostRequest) -> Result<HostResponse, HostError> {
         match request {
-            Request::Api(ApiRequest::ReadGroup) => Ok(Answer::Group(Box::new(self.object.clone()))),
-            Request::Api(ApiRequest::WriteStatus(wanted)) => {
+            HostRequest::Api(ApiRequest::ReadGroup) => Ok(HostResponse::Group(Box::new(self.object.clone()))),
+            HostRequest::Api(ApiRequest::WriteStatus(wanted)) => {
                 if wanted.metadata.resource_version != self.object.metadata.resource_version {
-                    return Err(CallError::Conflict);
+                    return Err(HostError::Conflict);
                 }
                 self.write_status(|status| *status = wanted.status.unwrap_or_default());
-                Ok(Answer::Group(Box::new(self.object.clone())))
+                Ok(HostResponse::Group(Box::new(self.object.clone())))
             }
-            Request::Api(ApiRequest::ReadRevision) => {
+            HostRequest::Api(ApiRequest::ReadRevision) => {
                 let (generation, name) = (Some(1), "newest".to_owned());
-                Ok(Answer::Revision(Some(Revision {
+                Ok(HostResponse::Revision(Some(StatefulSetRevision {
                     generation,
                     name,
                     equal: Vec::new(),
                     outdated_claims: Vec::new(),
                 })))
             }
-            Request::Api(ApiRequest::ReadFailure(query)) => {
+            HostRequest::Api(ApiRequest::ReadFailure(query)) => {
                 let note = self.failure.clone();
-                Ok(Answer::Failure(note.map(|note| FailureEvent { query, note })))
+                Ok(HostResponse::Failure(note.map(|note| FailureEvent { query, note })))
             }
-            Request::Api(ApiRequest::LabelPod { name, role, routable, .. }) => {
+            HostRequest::Api(ApiRequest::LabelPod { name, role, routable, .. }) => {
                 let member = self.observed.members.iter_mut().find(|member| member.name == name);
-                let pod = member.and_then(|member| member.pod.as_mut()).ok_or(CallError::NotFound)?;
+                let pod = member.and_then(|member| member.pod.as_mut()).ok_or(HostError::NotFound)?;
                 pod.role_label = role.map(str::to_owned).or(pod.role_label.take());
                 pod.routable = routable;
-                Ok(Answer::Done)
+                Ok(HostResponse::Done)
             }
-            Request::Api(ApiRequest::ReadNodes(_)) => Ok(Answer::Stranded(self.observed.stranded.clone())),
-            Request::Api(_) => Ok(Answer::Done),
-            Request::Broker { member, request: BrokerRequest::Status } => {
+            HostRequest::Api(ApiRequest::ReadNodes(_)) => {
+                Ok(HostResponse::Stranded(self.observed.stranded.clone()))
+            }
+            HostRequest::Api(_) => Ok(HostResponse::Done),
+            HostRequest::Broker { member, request: BrokerRequest::Status } => {
                 let report = self.observed.member(&member).and_then(|member| member.report.clone());
-                let report = report.ok_or(CallError::Failed("is down".to_owned()))?;
+                let report = report.ok_or(HostError::Failed("is down".to_owned()))?;
                 let clock_ms = self.now.0.as_millis() as u64;
-                Ok(Answer::Report(Box::new(Report { clock_ms, ..report })))
+                Ok(HostResponse::Report(Box::new(Report { clock_ms, ..report })))
             }
-            Request::Broker { .. } => Ok(Answer::Done),
+            HostRequest::Broker { .. } => Ok(HostResponse::Done),
         }
     }
 }
 
-impl Host for World {
+impl ReconcilerHost for World {
     fn now(&self) -> Moment {
         self.now
     }
@@ -215,17 +220,17 @@ impl Host for World {
         self.is_active
     }
 
-    fn pod(&self, name: &str, revision: Option<&Revision>) -> Option<Pod> {
+    fn pod(&self, name: &str, revision: Option<&StatefulSetRevision>) -> Option<Pod> {
         let pod = self.observed.member(name)?.pod.clone()?;
         Some(Pod { outdated: pod.outdated && revision.is_some(), ..pod })
     }
 
-    fn call(&mut self, request: Request, timeout: Duration) -> CallId {
+    fn call(&mut self, request: HostRequest, timeout: Duration) -> CallId {
         let reads = matches!(
             request,
-            Request::Api(ApiRequest::ReadGroup | ApiRequest::ReadRevision | ApiRequest::ReadFailure(_))
-                | Request::Api(ApiRequest::ReadNodes(_))
-                | Request::Broker { request: BrokerRequest::Status, .. }
+            HostRequest::Api(ApiRequest::ReadGroup | ApiRequest::ReadRevision | ApiRequest::ReadFailure(_))
+                | HostRequest::Api(ApiRequest::ReadNodes(_))
+                | HostRequest::Broker { request: BrokerRequest::Status, .. }
         );
         if !reads {
             self.calls.push((self.now, request.clone()));

@@ -2,8 +2,8 @@
 
 use mainstay_crds::actions::Activity;
 use mainstay_operator::group::decide::{
-    Decision,
-    action::Action,
+    GroupDecision,
+    action::GroupAction,
     decide,
     lost_nodes::{self, Finding, Stranded},
     memory::Memory,
@@ -35,10 +35,10 @@ fn lose(observed: &mut Observed, ordinal: usize) {
     strand(observed, ordinal, None, &finding);
 }
 
-fn deleted(decision: &Decision) -> Vec<&str> {
+fn deleted(decision: &GroupDecision) -> Vec<&str> {
     let mut members = Vec::new();
     for action in &decision.actions {
-        if let Action::DeleteClaim { member, .. } = action {
+        if let GroupAction::DeleteClaim { member, .. } = action {
             members.push(member.as_str());
         }
     }
@@ -46,13 +46,13 @@ fn deleted(decision: &Decision) -> Vec<&str> {
 }
 
 /// The decision after the observation has lasted for two minutes.
-fn later(observed: &Observed, memory: &Memory) -> Decision {
+fn later(observed: &Observed, memory: &Memory) -> GroupDecision {
     let first = decide(observed, memory, at(10_000));
     assert!(deleted(&first).is_empty(), "the node may be registered again at once");
     decide(observed, &first.memory, at(130_000))
 }
 
-fn ready(decision: &Decision) -> &str {
+fn ready(decision: &GroupDecision) -> &str {
     &decision.status.conditions.iter().find(|one| one.type_ == "Ready").expect("is there").message
 }
 

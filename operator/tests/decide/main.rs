@@ -22,7 +22,7 @@ mod unknown;
 mod volumes;
 
 use mainstay_operator::group::decide::{
-    HEALTHY_INTERVAL, LEASE_INTERVAL, action::Action, decide, observed::Mode,
+    HEALTHY_INTERVAL, LEASE_INTERVAL, action::GroupAction, decide, observed::Mode,
 };
 
 use groups::*;
@@ -38,7 +38,7 @@ fn a_group_in_the_desired_state_needs_no_actions() {
             let left: Vec<_> = decision
                 .actions
                 .iter()
-                .filter(|action| !matches!(action, Action::GrantLease { .. }))
+                .filter(|action| !matches!(action, GroupAction::GrantLease { .. }))
                 .collect();
             assert!(left.is_empty(), "{mode:?}: {left:?}");
             assert_eq!(

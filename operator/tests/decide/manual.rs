@@ -2,7 +2,7 @@
 
 use mainstay_crds::actions::{Activity, Transfer};
 use mainstay_operator::group::decide::{
-    action::Action,
+    action::GroupAction,
     decide,
     memory::Memory,
     observed::{Mode, Observed, Role},
@@ -11,7 +11,7 @@ use mainstay_operator::group::decide::{
 use crate::groups::*;
 
 /// All actions of one decision a second, for a minute from `start`.
-fn for_a_minute(observed: &mut Observed, memory: &mut Memory, start: u64) -> Vec<Action> {
+fn for_a_minute(observed: &mut Observed, memory: &mut Memory, start: u64) -> Vec<GroupAction> {
     let mut actions = Vec::new();
     for second in start..start + 60 {
         let decision = decide(observed, memory, at(second * 1000));
@@ -22,8 +22,8 @@ fn for_a_minute(observed: &mut Observed, memory: &mut Memory, start: u64) -> Vec
     actions
 }
 
-fn is_order(action: &Action) -> bool {
-    matches!(action, Action::Order { .. })
+fn is_order(action: &GroupAction) -> bool {
+    matches!(action, GroupAction::Order { .. })
 }
 
 #[test]
@@ -31,7 +31,10 @@ fn a_requested_transfer_is_no_failover_and_binds_only_one_leader() {
     let (mut observed, memory) = converged(SYNC, 3);
     observed.actions.transfer = Some(Transfer { epoch: 1, to: "orders-0-2".to_owned() });
     let asked = decide(&observed, &memory, at(10_000));
-    assert!(matches!(&asked.actions[..], [Action::StepDown { to, .. }] if *to == node_id(3)), "{asked:?}");
+    assert!(
+        matches!(&asked.actions[..], [GroupAction::StepDown { to, .. }] if *to == node_id(3)),
+        "{asked:?}"
+    );
 
     observed.members = led(SYNC, 3, 2, 2).members;
     let mut done = decide(&observed, &asked.memory, at(10_500));
@@ -39,7 +42,7 @@ fn a_requested_transfer_is_no_failover_and_binds_only_one_leader() {
 
     observed.members = led(SYNC, 3, 0, 3).members;
     let later = for_a_minute(&mut observed, &mut done.memory, 11);
-    assert!(!later.iter().any(|action| matches!(action, Action::StepDown { .. })), "{later:?}");
+    assert!(!later.iter().any(|action| matches!(action, GroupAction::StepDown { .. })), "{later:?}");
 }
 
 #[test]
@@ -55,7 +58,7 @@ fn a_transfer_waits_for_a_successor_that_can_lead() {
         observed.actions.transfer = Some(Transfer { epoch: 1, to: "orders-0-2".to_owned() });
         obstacle(&mut observed);
         let actions = for_a_minute(&mut observed, &mut memory, 10);
-        assert!(!actions.iter().any(|action| matches!(action, Action::StepDown { .. })), "{actions:?}");
+        assert!(!actions.iter().any(|action| matches!(action, GroupAction::StepDown { .. })), "{actions:?}");
     }
 }
 
@@ -70,7 +73,7 @@ fn the_status_says_whether_a_fenced_broker_has_stopped() {
     let pod = observed.members[1].pod.as_mut().expect("has a pod");
     (pod.ready, pod.outdated) = (false, true);
     let actions = for_a_minute(&mut observed, &mut memory, 70);
-    assert!(actions.iter().all(|action| matches!(action, Action::Publish(_))), "{actions:?}");
+    assert!(actions.iter().all(|action| matches!(action, GroupAction::Publish(_))), "{actions:?}");
     let ready = &observed.recorded.conditions[0];
     assert!(ready.reason == "Fenced" && ready.message.ends_with("orders-0-1 is fenced"), "{ready:?}");
     assert_eq!(observed.recorded.members[1].role, "Fenced");
@@ -83,9 +86,10 @@ fn a_paused_group_keeps_its_pods_and_members_but_gets_a_leader() {
     observed.wanted.replicas = 2;
     observed.members[1].pod.as_mut().expect("has a pod").outdated = true;
     let actions = for_a_minute(&mut observed, &mut memory, 10);
-    let is_harmless = |action: &Action| matches!(action, Action::Publish(_) | Action::GrantLease { .. });
+    let is_harmless =
+        |action: &GroupAction| matches!(action, GroupAction::Publish(_) | GroupAction::GrantLease { .. });
     assert!(actions.iter().all(is_harmless), "{actions:?}");
-    assert!(actions.iter().any(|action| matches!(action, Action::GrantLease { .. })));
+    assert!(actions.iter().any(|action| matches!(action, GroupAction::GrantLease { .. })));
     stop(&mut observed, 0);
     assert!(for_a_minute(&mut observed, &mut memory, 70).iter().any(is_order));
 }
@@ -97,7 +101,7 @@ fn after_a_hibernation_an_async_group_waits_for_all_its_members() {
     observed.actions.activity = Activity::Hibernated;
     stop(&mut observed, 0);
     let asleep = for_a_minute(&mut observed, &mut memory, 10);
-    assert!(matches!(asleep[..], [Action::Publish(_)]), "{asleep:?}");
+    assert!(matches!(asleep[..], [GroupAction::Publish(_)]), "{asleep:?}");
     assert!(observed.recorded.conditions.iter().all(|condition| condition.reason == "Hibernated"));
 
     observed.actions.activity = Activity::Running;

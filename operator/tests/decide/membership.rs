@@ -1,8 +1,8 @@
 //! Replacing a replica whose volume is lost.
 
 use mainstay_operator::group::decide::{
-    Decision,
-    action::Action,
+    GroupDecision,
+    action::GroupAction,
     decide,
     membership::{REPLACEMENT_DELAY, RETRY_INTERVAL},
     memory::Memory,
@@ -21,9 +21,9 @@ pub(crate) fn with_a_new_volume(observed: &mut Observed, ordinal: usize, node: u
     report.problem = "this node is not a member of its group".to_owned();
 }
 
-fn changes(decision: &Decision) -> Vec<Vec<u64>> {
-    let change = |action: &Action| match action {
-        Action::ChangeMembership { change, .. } => {
+fn changes(decision: &GroupDecision) -> Vec<Vec<u64>> {
+    let change = |action: &GroupAction| match action {
+        GroupAction::ChangeMembership { change, .. } => {
             Some(change.voters.iter().map(|voter| voter.get()).collect())
         }
         _ => None,

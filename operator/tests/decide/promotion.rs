@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mainstay_crds::{
     BrokerGroupStatus,
-    group::{Order, OrderKind},
+    group::{OrderKind, RecordedOrder},
 };
 use mainstay_operator::group::decide::{
     decide, lease,
@@ -159,7 +159,7 @@ fn a_restarted_async_leader_is_elected_again_and_loses_nothing() {
 #[test]
 fn an_async_leader_gets_no_lease_while_an_order_for_a_higher_epoch_is_valid() {
     let (mut observed, memory) = converged(Mode::Async, 2);
-    observed.recorded.order = Some(Order {
+    observed.recorded.order = Some(RecordedOrder {
         epoch: 5,
         member: "orders-0-1".to_owned(),
         kind: OrderKind::Promote,
@@ -182,7 +182,7 @@ fn an_async_leader_gets_no_lease_while_an_order_for_a_higher_epoch_is_valid() {
 #[test]
 fn the_recorded_leader_gets_no_lease_while_a_replica_that_was_promoted_later_may_hold_one() {
     let (mut observed, _) = converged(Mode::Async, 3);
-    observed.recorded.order = Some(Order {
+    observed.recorded.order = Some(RecordedOrder {
         epoch: 2,
         member: "orders-0-1".to_owned(),
         kind: OrderKind::Promote,

@@ -5,7 +5,7 @@ use std::mem::discriminant;
 
 use mainstay_crds::group::OrderKind;
 use mainstay_operator::group::decide::{
-    action::Action,
+    action::GroupAction,
     decide, election,
     memory::Memory,
     observed::{Epoch, Mode, Moment, NodeId, Observed, Report, Role},
@@ -144,7 +144,7 @@ proptest! {
                     prop_assert!(same || at(now) > *until, "{holder} may hold its lease until {until:?}");
                 }
                 let duration = decision.actions.iter().find_map(|action| match action {
-                    Action::GrantLease { duration, .. } => Some(*duration),
+                    GroupAction::GrantLease { duration, .. } => Some(*duration),
                     _ => None,
                 });
                 leases.push((node, report.epoch, at(now).plus(duration.expect("is granted"))));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use mainstay_crds::{
-    cluster::Mode as SpecMode,
-    group::{Order, OrderKind},
+    cluster::SpecMode,
+    group::{OrderKind, RecordedOrder},
 };
 use mainstay_operator::group::{
     decide::{
@@ -13,20 +13,20 @@ use mainstay_operator::group::{
         lease::{LEASE_DURATION, SHORT_LEASE_DURATION},
         observed::{Mode, Moment, Role},
     },
-    host::{ApiRequest, BrokerRequest, CallError, Request},
+    host::{ApiRequest, BrokerRequest, HostError, HostRequest},
 };
 
 use crate::groups::{SYNC, at, converged, led, stop};
 use crate::host::{Group, Reaction, World};
 use crate::membership::with_a_new_volume;
 
-fn answer(_: &Request) -> Reaction {
+fn answer(_: &HostRequest) -> Reaction {
     Reaction::Answer
 }
 
 /// Calls to the API server hang.
-fn api_down(request: &Request) -> Reaction {
-    if matches!(request, Request::Api(_)) { Reaction::Hang } else { Reaction::Answer }
+fn api_down(request: &HostRequest) -> Reaction {
+    if matches!(request, HostRequest::Api(_)) { Reaction::Hang } else { Reaction::Answer }
 }
 
 fn writes_status(request: &ApiRequest) -> bool {
@@ -38,8 +38,8 @@ fn replaces_pod(request: &ApiRequest) -> bool {
 }
 
 /// An order that an earlier operator has recorded.
-fn order(epoch: i64) -> Option<Order> {
-    Some(Order {
+fn order(epoch: i64) -> Option<RecordedOrder> {
+    Some(RecordedOrder {
         epoch,
         member: "orders-0-1".to_owned(),
         kind: OrderKind::Campaign,
@@ -72,14 +72,16 @@ fn a_short_lease_becomes_a_long_one_before_a_silent_follower_has_timed_out() {
     let mut group = Group::new(converged(Mode::Async, 3).0);
     let last_lease = |group: &Group| {
         group.world.calls.iter().rev().find_map(|(_, request)| match request {
-            Request::Broker { request: BrokerRequest::GrantLease { duration, .. }, .. } => Some(*duration),
+            HostRequest::Broker { request: BrokerRequest::GrantLease { duration, .. }, .. } => {
+                Some(*duration)
+            }
             _ => None,
         })
     };
     group.run(1999, |_| Reaction::Answer);
     assert_eq!(last_lease(&group), Some(SHORT_LEASE_DURATION));
     group.run(250, |request| match request {
-        Request::Broker { member, .. } if member == "orders-0-2" => Reaction::Hang,
+        HostRequest::Broker { member, .. } if member == "orders-0-2" => Reaction::Hang,
         _ => Reaction::Answer,
     });
     assert_eq!(last_lease(&group), Some(LEASE_DURATION));
@@ -87,15 +89,15 @@ fn a_short_lease_becomes_a_long_one_before_a_silent_follower_has_timed_out() {
 
 #[test]
 fn leases_are_renewed_and_no_election_is_ordered_during_a_leadership_transfer() {
-    let transfers_hang = |request: &Request| match request {
-        Request::Broker { request: BrokerRequest::StepDown { .. }, .. } => Reaction::Hang,
+    let transfers_hang = |request: &HostRequest| match request {
+        HostRequest::Broker { request: BrokerRequest::StepDown { .. }, .. } => Reaction::Hang,
         _ => Reaction::Answer,
     };
     let mut group = Group::new(converged(Mode::Async, 3).0);
     group.world.pod(0).outdated = true;
     group.run(6000, transfers_hang);
     let transfers = group.world.calls.iter().filter(|(_, request)| {
-        matches!(request, Request::Broker { request: BrokerRequest::StepDown { .. }, .. })
+        matches!(request, HostRequest::Broker { request: BrokerRequest::StepDown { .. }, .. })
     });
     assert_eq!(transfers.count(), 1);
     assert!(longest_gap(&group.world) <= LEASE_INTERVAL, "{:?}", group.world.leases());
@@ -130,8 +132,8 @@ fn an_order_that_a_broker_refuses_is_followed_by_one_with_a_higher_epoch() {
     group.run(1000, answer);
     stop(&mut group.world.observed, 0);
     group.run(2000, |request| match request {
-        Request::Broker { request: BrokerRequest::Elect { .. }, .. } => {
-            Reaction::Fail(CallError::Failed("refused".to_owned()))
+        HostRequest::Broker { request: BrokerRequest::Elect { .. }, .. } => {
+            Reaction::Fail(HostError::Failed("refused".to_owned()))
         }
         _ => Reaction::Answer,
     });
@@ -162,8 +164,8 @@ fn no_replica_is_promoted_if_the_leader_returns_before_the_order_is_recorded() {
     group.run(1000, answer);
     stop(&mut group.world.observed, 0);
     let orders = |group: &Group| {
-        let orders = |request: &Request| {
-            let Request::Api(ApiRequest::WriteStatus(wanted)) = request else { return false };
+        let orders = |request: &HostRequest| {
+            let HostRequest::Api(ApiRequest::WriteStatus(wanted)) = request else { return false };
             wanted.status.as_ref().is_some_and(|status| status.order.is_some())
         };
         group.world.calls.iter().filter(|(_, request)| orders(request)).count()
@@ -200,8 +202,8 @@ fn a_status_that_conflicts_is_written_again_and_keeps_newer_orders() {
 fn an_eviction_is_called_off_when_the_pod_is_needed() {
     let mut group = Group::new(converged(SYNC, 3).0);
     group.world.pod(1).outdated = true;
-    let evictions_hang = |request: &Request| match request {
-        Request::Api(ApiRequest::EvictPod { .. }) => Reaction::Hang,
+    let evictions_hang = |request: &HostRequest| match request {
+        HostRequest::Api(ApiRequest::EvictPod { .. }) => Reaction::Hang,
         _ => Reaction::Answer,
     };
     while group.world.written(replaces_pod) == 0 {
@@ -212,7 +214,7 @@ fn an_eviction_is_called_off_when_the_pod_is_needed() {
     stop(&mut group.world.observed, 0);
     group.run(1000, evictions_hang);
     let evicted =
-        Request::Api(ApiRequest::EvictPod { name: "orders-0-1".to_owned(), uid: "uid-1".to_owned() });
+        HostRequest::Api(ApiRequest::EvictPod { name: "orders-0-1".to_owned(), uid: "uid-1".to_owned() });
     assert_eq!(group.world.cancelled, [evicted]);
     group.run(10_000, answer);
     assert_eq!(group.world.written(replaces_pod), 1, "it is not evicted while a pod is missing");
@@ -225,7 +227,7 @@ fn a_pod_with_several_budgets_is_deleted_unless_it_is_the_only_broker() {
         let mut group = Group::new(converged(mode, replicas).0);
         group.world.pod(replicas as usize - 1).outdated = true;
         group.run(6000, |request| match request {
-            Request::Api(ApiRequest::EvictPod { .. }) => Reaction::Fail(CallError::SeveralBudgets),
+            HostRequest::Api(ApiRequest::EvictPod { .. }) => Reaction::Fail(HostError::SeveralBudgets),
             _ => Reaction::Answer,
         });
         let deletes = |request: &ApiRequest| matches!(request, ApiRequest::DeletePod { .. });
@@ -242,8 +244,8 @@ fn a_forced_membership_is_sent_only_after_it_is_recorded() {
     let leader = group.world.observed.members[0].report.as_mut().expect("answers");
     (leader.writable, leader.serving) = (false, false);
     let sent = |world: &World| {
-        let sends = |request: &Request| {
-            matches!(request, Request::Broker { request: BrokerRequest::ForceMembership { .. }, .. })
+        let sends = |request: &HostRequest| {
+            matches!(request, HostRequest::Broker { request: BrokerRequest::ForceMembership { .. }, .. })
         };
         world.calls.iter().filter(|(_, request)| sends(request)).count()
     };
@@ -265,12 +267,12 @@ fn a_forced_membership_is_sent_only_after_it_is_recorded() {
 fn a_new_number_of_replicas_is_acted_on_at_once_and_a_refusal_is_in_the_status() {
     let mut group = Group::new(converged(Mode::Raft, 3).0);
     group.run(6000, answer);
-    let changes_members = |request: &Request| {
-        matches!(request, Request::Broker { request: BrokerRequest::ChangeMembership(_), .. })
+    let changes_members = |request: &HostRequest| {
+        matches!(request, HostRequest::Broker { request: BrokerRequest::ChangeMembership(_), .. })
     };
     group.change_spec(|spec| (spec.replicas, spec.mode) = (1, SpecMode::None));
     group.run(1500, |request| match request {
-        request if changes_members(request) => Reaction::Fail(CallError::Failed("not now".to_owned())),
+        request if changes_members(request) => Reaction::Fail(HostError::Failed("not now".to_owned())),
         _ => Reaction::Answer,
     });
     let requests = group.world.calls.iter().filter(|(_, request)| changes_members(request)).count();
@@ -298,8 +300,8 @@ fn an_order_that_is_recorded_late_is_still_valid() {
     stop(&mut group.world.observed, 0);
     group.run(8000, api_down);
     group.run(1, answer);
-    let age = |(sent, request): &(Moment, Request)| match request {
-        Request::Broker { request: BrokerRequest::Elect { as_of_clock_ms, .. }, .. } => {
+    let age = |(sent, request): &(Moment, HostRequest)| match request {
+        HostRequest::Broker { request: BrokerRequest::Elect { as_of_clock_ms, .. }, .. } => {
             Some(sent.since(at(*as_of_clock_ms)))
         }
         _ => None,
@@ -315,8 +317,8 @@ fn the_pod_that_has_taken_up_the_budget_is_deleted_first() {
     group.world.pod(1).outdated = true;
     group.world.pod(2).outdated = true;
     group.run(8000, |request| match request {
-        Request::Api(ApiRequest::EvictPod { .. }) => {
-            Reaction::Fail(CallError::BudgetTaken { pod: "orders-0-2".to_owned() })
+        HostRequest::Api(ApiRequest::EvictPod { .. }) => {
+            Reaction::Fail(HostError::BudgetTaken { pod: "orders-0-2".to_owned() })
         }
         _ => Reaction::Answer,
     });
@@ -328,13 +330,13 @@ fn the_pod_that_has_taken_up_the_budget_is_deleted_first() {
 
 #[test]
 fn a_refused_transfer_is_soon_requested_again() {
-    let transfers = |request: &Request| {
-        matches!(request, Request::Broker { request: BrokerRequest::StepDown { .. }, .. })
+    let transfers = |request: &HostRequest| {
+        matches!(request, HostRequest::Broker { request: BrokerRequest::StepDown { .. }, .. })
     };
     let mut group = Group::new(converged(SYNC, 3).0);
     group.world.pod(0).outdated = true;
     group.run(8000, |request| match request {
-        request if transfers(request) => Reaction::Fail(CallError::Failed("not now".to_owned())),
+        request if transfers(request) => Reaction::Fail(HostError::Failed("not now".to_owned())),
         _ => Reaction::Answer,
     });
     assert!(group.world.calls.iter().filter(|(_, request)| transfers(request)).count() > 1);

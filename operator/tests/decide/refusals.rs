@@ -6,7 +6,7 @@ use mainstay_operator::group::{
         decide,
         observed::{Mode, Observed},
     },
-    host::{CallError, Request},
+    host::{HostError, HostRequest},
 };
 
 use crate::groups::*;
@@ -116,11 +116,11 @@ fn a_sync_group_replaces_a_leader_that_neither_followers_nor_operator_reach() {
 fn a_refusal_counts_until_the_member_is_silent_for_seconds() {
     let mut group = Group::new(converged(SYNC, 3).0);
     group.run(1000, |_| Reaction::Answer);
-    let leader = |request: &Request, reaction: Reaction| match request {
-        Request::Broker { member, .. } if member == "orders-0-0" => reaction,
+    let leader = |request: &HostRequest, reaction: Reaction| match request {
+        HostRequest::Broker { member, .. } if member == "orders-0-0" => reaction,
         _ => Reaction::Answer,
     };
-    group.run(20_000, |request| leader(request, Reaction::Fail(CallError::Unauthenticated)));
+    group.run(20_000, |request| leader(request, Reaction::Fail(HostError::Unauthenticated)));
     assert_eq!(group.world.status().members[0].role, "Unauthenticated");
     group.run(4000, |request| leader(request, Reaction::Hang));
     assert_eq!(group.world.elections(), []);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use mainstay_operator::group::decide::{
-    action::Action,
+    action::GroupAction,
     decide,
     observed::{Mode, Observed},
     rollout,
@@ -32,7 +32,7 @@ fn followers_restart_first_and_the_leader_after_a_leadership_transfer() {
         assert_eq!(ready(&observed), (expected.0.to_owned(), expected.1.to_owned()), "{second}");
         for action in &decision.actions {
             match action {
-                Action::EvictPod { member, .. } => {
+                GroupAction::EvictPod { member, .. } => {
                     if let Some(at) = transferred {
                         assert!(
                             second - at >= rollout::MIN_HEALTHY_TIME.as_secs(),
@@ -45,7 +45,7 @@ fn followers_restart_first_and_the_leader_after_a_leadership_transfer() {
                     pod.outdated = false;
                     pod.uid.push('+');
                 }
-                Action::StepDown { member, to, .. } => {
+                GroupAction::StepDown { member, to, .. } => {
                     transferred = Some(second);
                     steps.push(format!("{member} transfers to {to}"));
                     let pods: BTreeMap<_, _> =
@@ -82,8 +82,11 @@ fn a_rollout_stops_at_the_first_pod_that_does_not_return() {
     observed.members[1].report = None;
     for second in 10..100 {
         let decision = decide(&observed, &memory, at(second * 1000));
-        let acts = |action: &Action| {
-            matches!(action, Action::EvictPod { .. } | Action::DeletePod { .. } | Action::StepDown { .. })
+        let acts = |action: &GroupAction| {
+            matches!(
+                action,
+                GroupAction::EvictPod { .. } | GroupAction::DeletePod { .. } | GroupAction::StepDown { .. }
+            )
         };
         assert!(!decision.actions.iter().any(acts), "{:?}", decision.actions);
         execute(&mut observed, &decision.actions);
@@ -96,7 +99,7 @@ fn a_rollout_stops_at_the_first_pod_that_does_not_return() {
         decision
             .actions
             .iter()
-            .any(|a| matches!(a, Action::DeletePod { member, .. } if member == "orders-0-1"))
+            .any(|a| matches!(a, GroupAction::DeletePod { member, .. } if member == "orders-0-1"))
     );
     assert!(rollout::STUCK_POD_TIMEOUT < Duration::from_secs(90));
 }
@@ -107,8 +110,10 @@ fn the_status_says_that_an_eviction_is_delayed() {
     observed.members[1].pod.as_mut().expect("has a pod").outdated = true;
     for second in 10..30 {
         let decision = decide(&observed, &memory, at(second * 1000));
-        let evicts =
-            |action: &Action| matches!(action, Action::EvictPod { member, .. } if member == "orders-0-1");
+        let evicts = |action: &GroupAction| {
+            matches!(action, GroupAction::EvictPod { member, .. }
+                if member == "orders-0-1")
+        };
         assert!(decision.actions.iter().any(evicts), "{second}: it is tried again");
         execute(&mut observed, &decision.actions);
         memory = decision.memory;
@@ -133,7 +138,8 @@ fn a_failure_soon_after_a_requested_leadership_transfer_is_a_failover() {
     let (mut observed, memory) = converged(Mode::Raft, 3);
     observed.members[0].pod.as_mut().expect("has a pod").outdated = true;
     let asked = decide(&observed, &memory, at(10_000));
-    let to_third = |action: &Action| matches!(action, Action::StepDown { to, .. } if *to == node_id(3));
+    let to_third =
+        |action: &GroupAction| matches!(action, GroupAction::StepDown { to, .. } if *to == node_id(3));
     assert!(asked.actions.iter().any(to_third), "{:?}", asked.actions);
     execute(&mut observed, &asked.actions);
 

@@ -1,11 +1,11 @@
 //! Scaling step by step: which members join and leave, in which order, and which pods are kept meanwhile.
 
-use mainstay_crds::cluster::Mode as SpecMode;
+use mainstay_crds::cluster::SpecMode;
 use mainstay_operator::group::decide::{
-    action::{Action, MembershipChange, NewMode},
+    action::{GroupAction, MembershipChange, NewMode},
     decide,
     memory::Memory,
-    observed::{Mode, NodeId, Observed, Replication, Report, Role},
+    observed::{GroupReplication, Mode, NodeId, Observed, Report, Role},
 };
 
 use crate::groups::*;
@@ -14,7 +14,7 @@ pub(crate) const RAFT: Mode = Mode::Raft;
 
 /// The spec asks for another number or mode. New pods start, and wait as learners.
 pub(crate) fn scale(observed: &mut Observed, replicas: usize, mode: Mode) {
-    observed.wanted = Replication { replicas, mode };
+    observed.wanted = GroupReplication { replicas, mode };
     for ordinal in observed.members.len()..replicas {
         let mut member = fresh(mode, ordinal as u64 + 1).members.remove(ordinal);
         remove(member.report.as_mut().expect("answers"));
@@ -57,7 +57,7 @@ fn carry_out(observed: &mut Observed, change: &MembershipChange) {
     if let NewMode::Other(mode) = change.mode {
         let is_allowed = leader.voters.len() == 1 || leader.voters == change.voters;
         assert!(is_allowed, "several voters cannot change together with the mode");
-        leader.kind = Replication { replicas: change.voters.len(), mode }.kind();
+        leader.kind = GroupReplication { replicas: change.voters.len(), mode }.kind();
     }
     leader.write_quorum = match (change.mode, leader.kind) {
         (NewMode::WriteQuorum(voters), SpecMode::Sync) => voters as usize,
@@ -89,12 +89,12 @@ pub(crate) fn run(observed: &mut Observed, memory: &mut Memory, from: u64) -> Ve
         execute(observed, &decision.actions);
         for action in &decision.actions {
             match action {
-                Action::ChangeMembership { change, .. } => {
+                GroupAction::ChangeMembership { change, .. } => {
                     let voters: Vec<u64> = change.voters.iter().map(|voter| voter.get()).collect();
                     steps.push(format!("{voters:?} {:?}", change.mode));
                     carry_out(observed, change);
                 }
-                Action::StepDown { to, .. } => {
+                GroupAction::StepDown { to, .. } => {
                     steps.push(format!("{} leads", to.get()));
                     lead(observed, *to);
                 }

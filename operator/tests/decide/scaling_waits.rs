@@ -1,15 +1,15 @@
 //! Scaling that cannot go on, and decisions that must not mistake pods that join or leave for members.
 
 use mainstay_crds::{
-    cluster::Mode as SpecMode,
+    cluster::SpecMode,
     group::{Addresses, BrokerAddress, GroupAddresses, OrderKind},
 };
 use mainstay_operator::group::decide::{
-    Decision,
-    action::Action,
+    GroupDecision,
+    action::GroupAction,
     decide,
     memory::Memory,
-    observed::{Mode, Observed, Replication, Role, Tail},
+    observed::{GroupReplication, Mode, Observed, Role, Tail},
 };
 
 use crate::groups::*;
@@ -33,9 +33,9 @@ fn watch(
     (changes, reasons)
 }
 
-fn requested(decision: &Decision) -> Vec<Vec<u64>> {
-    let voters = |action: &Action| match action {
-        Action::ChangeMembership { change, .. } => {
+fn requested(decision: &GroupDecision) -> Vec<Vec<u64>> {
+    let voters = |action: &GroupAction| match action {
+        GroupAction::ChangeMembership { change, .. } => {
             Some(change.voters.iter().map(|voter| voter.get()).collect())
         }
         _ => None,
@@ -156,7 +156,7 @@ fn a_change_that_is_not_wanted_any_more_is_abandoned() {
     (report.changing, report.learners) = (true, vec![node_id(4), node_id(5)]);
     let abandons = |observed: &Observed, memory: &Memory| {
         let decision = decide(observed, memory, at(20_000));
-        decision.actions.iter().any(|action| matches!(action, Action::AbandonChange { .. }))
+        decision.actions.iter().any(|action| matches!(action, GroupAction::AbandonChange { .. }))
     };
     assert!(!abandons(&observed, &memory));
     scale(&mut observed, 3, RAFT);
@@ -279,7 +279,7 @@ fn a_rollout_waits_for_scaling_but_not_for_long() {
             let decision = decide(&observed, &memory, at(second * 1000));
             execute(&mut observed, &decision.actions);
             memory = decision.memory;
-            let evicts = |action: &Action| matches!(action, Action::EvictPod { .. });
+            let evicts = |action: &GroupAction| matches!(action, GroupAction::EvictPod { .. });
             decision.actions.iter().any(evicts)
         })
     };
@@ -303,8 +303,8 @@ fn brokers_get_new_addresses_before_members_are_added() {
     };
     let told = |observed: &Observed, memory: &Memory| {
         let decision = decide(observed, memory, at(10_000));
-        let member = |action: &Action| match action {
-            Action::SetAddresses { member, .. } => Some(member.clone()),
+        let member = |action: &GroupAction| match action {
+            GroupAction::SetAddresses { member, .. } => Some(member.clone()),
             _ => None,
         };
         (decision.actions.iter().filter_map(member).collect::<Vec<_>>(), requested(&decision))
@@ -358,7 +358,7 @@ fn without_a_leader_the_mode_that_the_others_know_decides() {
         scale(&mut observed, 3, new);
         let report = leader(&mut observed);
         (report.kind, report.write_quorum) =
-            (Replication { replicas: 3, mode: new }.kind(), new.write_quorum(3));
+            (GroupReplication { replicas: 3, mode: new }.kind(), new.write_quorum(3));
         report.membership_version = 3;
         watch(&mut observed, &mut memory, 10..12);
         assert_eq!(memory.voters.replication.mode, new);

@@ -5,7 +5,7 @@ use mainstay_operator::{
     cluster::status::{ObservedGroup, build},
     group::{
         decide::{
-            action::Action,
+            action::GroupAction,
             decide,
             memory::Memory,
             observed::{Mode, Observed, Tail},
@@ -44,7 +44,7 @@ fn the_cluster_is_not_ready_once_a_pod_is_outdated_even_if_the_recorded_status_i
         external_address: None,
         id: 0,
         name: "orders-0".to_owned(),
-        mode: cluster::Mode::Raft,
+        mode: cluster::SpecMode::Raft,
         replicas: 3,
         is_outdated: false,
         observation: Some(Observation { observed: observed.clone(), status, generation: Some(2) }),
@@ -78,7 +78,10 @@ fn a_failover_is_recorded_with_its_duration() {
     assert_eq!((record.from.as_deref(), record.to.as_str()), (Some("orders-0-0"), "orders-0-1"));
     assert_eq!(record.duration_ms, Some(1500));
     assert!(record.reason.contains("orders-0-0 is unavailable"), "{}", record.reason);
-    let leads = |a: &&Action| matches!(a, Action::Label { member, role: Some("leader"), routable: true, .. } if member == "orders-0-1");
+    let leads = |a: &&GroupAction| {
+        matches!(a, GroupAction::Label { member, role: Some("leader"), routable: true, .. }
+            if member == "orders-0-1")
+    };
     assert_eq!(served.actions.iter().filter(leads).count(), 1);
 
     let mut silent = after.clone();
@@ -118,7 +121,7 @@ fn a_leader_without_disk_space_is_reported_but_not_replaced() {
         let (mut observed, memory) = converged(mode, replicas);
         observed.members[0].report.as_mut().expect("answers").short_of_space = true;
         let decision = decide(&observed, &memory, at(10_000));
-        assert!(matches!(decision.actions[..], [Action::Publish(_)]), "{:?}", decision.actions);
+        assert!(matches!(decision.actions[..], [GroupAction::Publish(_)]), "{:?}", decision.actions);
         assert!(!published(&decision).writable);
         execute(&mut observed, &decision.actions);
         assert_eq!(decide(&observed, &decision.memory, at(60_000)).actions, []);
@@ -136,7 +139,8 @@ fn one_late_answer_changes_no_condition_and_seconds_of_silence_do() {
                 member.report = None;
             }
             let once = decide(&observed, &memory, at(3000));
-            let reported = |action: &Action| matches!(action, Action::Publish(_) | Action::Event { .. });
+            let reported =
+                |action: &GroupAction| matches!(action, GroupAction::Publish(_) | GroupAction::Event { .. });
             assert!(!once.actions.iter().any(reported), "{mode:?} {late:?}: {:?}", once.actions);
 
             let silent = decide(&observed, &once.memory, at(6000));
@@ -209,8 +213,10 @@ fn a_pod_leaves_the_services_only_if_the_leader_does_not_hear_it_either() {
     observed.members[2].report = None;
     let memory = decide(&observed, &memory, at(3000)).memory;
     let is_marked = |observed: &Observed, millis| {
-        let marks =
-            |action: &Action| matches!(action, Action::MarkNotReady { member, .. } if member == "orders-0-2");
+        let marks = |action: &GroupAction| {
+            matches!(action, GroupAction::MarkNotReady { member, .. }
+                if member == "orders-0-2")
+        };
         decide(observed, &memory, at(millis)).actions.iter().any(marks)
     };
     assert!(!is_marked(&observed, 6000), "only the operator may be cut off");

@@ -7,7 +7,7 @@ use mainstay_crds::{
     group::{Addresses, Departure, GroupAddresses},
 };
 use mainstay_operator::{
-    cluster::status::{ObservedGroup, Refusal, build},
+    cluster::status::{ObservedGroup, SpecRefusal, build},
     group::{
         decide::{
             decide,
@@ -35,7 +35,7 @@ fn group(id: i32, observed: Option<Observed>) -> ObservedGroup {
     ObservedGroup {
         id,
         name: format!("orders-{id}"),
-        mode: cluster::Mode::Raft,
+        mode: cluster::SpecMode::Raft,
         replicas: 3,
         external_address: None,
         is_outdated: observation.is_none(),
@@ -45,7 +45,7 @@ fn group(id: i32, observed: Option<Observed>) -> ObservedGroup {
 
 fn cluster_status(
     groups: &[ObservedGroup],
-    refusal: Option<&Refusal>,
+    refusal: Option<&SpecRefusal>,
     recorded: &BrokerClusterStatus,
 ) -> BrokerClusterStatus {
     build("orders", Some(1), groups, refusal, None, recorded, Timestamp::UNIX_EPOCH)
@@ -121,7 +121,7 @@ fn only_a_spec_that_must_change_is_stalled() {
     ];
     let mut status = BrokerClusterStatus::default();
     for (reason, expected) in cases {
-        status = cluster_status(&groups, Some(&Refusal { reason, message: String::new() }), &status);
+        status = cluster_status(&groups, Some(&SpecRefusal { reason, message: String::new() }), &status);
         assert_eq!(shown(&status.conditions)[3..], [expected]);
     }
     assert_eq!(shown(&cluster_status(&groups, None, &status).conditions), GREEN);

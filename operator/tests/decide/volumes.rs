@@ -1,7 +1,7 @@
 //! Moves to another storage class: a volume is given up only while the group can do without it.
 
 use mainstay_operator::group::decide::{
-    action::Action,
+    action::GroupAction,
     decide,
     memory::Memory,
     observed::{Mode, Observed, Tail},
@@ -23,10 +23,10 @@ fn moving(mode: Mode, replicas: u64) -> (Observed, Memory) {
 fn steps(observed: &Observed, memory: &mut Memory) -> Vec<String> {
     let decision = decide(observed, memory, at(10_000));
     *memory = decision.memory;
-    let step = |action: Action| match action {
-        Action::EvictPod { member, .. } => Some(format!("evict {member}")),
-        Action::DeleteClaim { member, .. } => Some(format!("delete {member}")),
-        Action::StepDown { .. } => Some("transfer".to_owned()),
+    let step = |action: GroupAction| match action {
+        GroupAction::EvictPod { member, .. } => Some(format!("evict {member}")),
+        GroupAction::DeleteClaim { member, .. } => Some(format!("delete {member}")),
+        GroupAction::StepDown { .. } => Some("transfer".to_owned()),
         _ => None,
     };
     decision.actions.into_iter().filter_map(step).collect()

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{Program, create};
+use super::{Fuzzer, create};
 use crate::e2e;
 
 /// Longer inputs are not kept.
@@ -16,7 +16,7 @@ const INPUT_BYTES: u64 = 512;
 /// Limit for all inputs of a target together. The smallest are kept.
 const TARGET_BYTES: usize = 6 << 10;
 
-impl Program {
+impl Fuzzer {
     /// Writes the inputs that are kept for a target. Returns their number and their size in bytes.
     pub(super) fn keep(&self, target: &str) -> Result<(usize, usize)> {
         let mut found = self.beyond_seeds(target)?;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::classic::{QueuedMessage, TopicQueue, record_at};
-use mainstay_messaging::{Action, QueueOffset, TopicName};
+use mainstay_messaging::{QueueOffset, TopicName, UserAction};
 use mainstay_record::Timestamp;
 use mainstay_remoting::message::{DeliveredMessage, push_property};
 use mainstay_remoting::response;
@@ -40,7 +40,7 @@ pub(crate) async fn view_message(api: &ClassicApi, request: &Request) -> Handled
 pub(super) async fn message_at(api: &ClassicApi, request: &Request, log_offset: u64) -> Handled {
     let record = record_at(log_offset);
     let (StoredMessage { publish, stored_at, .. }, memory) =
-        message::load_named(api, request, record, Action::Subscribe, Codecs::CLASSIC).await?;
+        message::load_named(api, request, record, UserAction::Subscribe, Codecs::CLASSIC).await?;
     let queue = TopicQueue { topic: publish.topic.clone(), id: publish.queue };
     let offset = api.service.lookup.offset_of(queue.clone(), record).await?;
     if offset.is_none() {
@@ -117,7 +117,7 @@ async fn searched_offsets(
     api: &ClassicApi,
     request: &Request,
 ) -> Result<VecDeque<(TopicQueue, Range<u64>)>, Failure> {
-    let topic = names::topic(api, request, request.fields.text("topic")?, Action::Subscribe).await?.name;
+    let topic = names::topic(api, request, request.fields.text("topic")?, UserAction::Subscribe).await?.name;
     let time = |name| request.fields.required::<i64>(name).map(|millis| millis.max(0).unsigned_abs());
     let (begin, end) = (time("beginTimestamp")?, time("endTimestamp")? + 1);
     Ok(api.service.lookup.offsets_within(topic, Timestamp(begin)..Timestamp(end)).await?)

@@ -4,8 +4,8 @@
 //! rejected.
 
 use mainstay_messaging::{
-    Action, ConsumerGroup, CreateGroup, DeliveryOrder, GroupName, QueueCount, Resource, RetryPolicy,
-    StartPosition, Topic, TopicKind, TopicName,
+    ConsumerGroup, CreateGroup, DeliveryOrder, GroupName, QueueCount, Resource, RetryPolicy, StartPosition,
+    Topic, TopicKind, TopicName, UserAction,
 };
 use mainstay_record::GroupId;
 use mainstay_remoting::{WireError, body, request, response};
@@ -26,7 +26,7 @@ const KINDS: [TopicKind; 6] = [
 
 pub(crate) async fn create_topic(api: &ClassicApi, request: &Request) -> Handled {
     let (fields, name) = (&request.fields, request.fields.text("topic")?);
-    access::require(api, request, Action::Manage, Resource::Topic(name))?;
+    access::require(api, request, UserAction::Manage, Resource::Topic(name))?;
     let per_group: u32 = fields.required("writeQueueNums")?;
     if fields.required::<u32>("readQueueNums")? != per_group
         || fields.required::<u8>("perm")? & READ_WRITE != READ_WRITE

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
 use mainstay_messaging::{GroupName, TopicName};
-use mainstay_node::config::FlushType;
+use mainstay_node::config::FlushMode;
 use mainstay_service::{Counts, Error, MAX_BODY_BYTES, wall_clock};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -25,7 +25,7 @@ struct Sample {
 }
 
 /// Stored and consumed messages of all topics.
-type Totals = [u64; 2];
+type MessageTotals = [u64; 2];
 
 impl Sample {
     async fn take(api: &ClassicApi) -> Result<Self, Error> {
@@ -33,7 +33,7 @@ impl Sample {
         Ok(Self { at: Instant::now(), stored, consumed })
     }
 
-    fn totals(&self) -> Totals {
+    fn totals(&self) -> MessageTotals {
         [self.stored.values().sum(), self.consumed.values().sum()]
     }
 }
@@ -43,7 +43,7 @@ pub(crate) struct Rates {
     /// The previous sample and the latest one.
     samples: Mutex<[Option<Sample>; 2]>,
     /// The first totals of yesterday and today, by UTC day.
-    mornings: Mutex<BTreeMap<u64, Totals>>,
+    mornings: Mutex<BTreeMap<u64, MessageTotals>>,
 }
 
 impl Rates {
@@ -100,7 +100,7 @@ pub(super) async fn runtime_info(api: &ClassicApi) -> Handled {
 /// The settings that have a counterpart in RocketMQ, as Java properties.
 pub(super) fn broker_config(api: &ClassicApi, request: &Request) -> Response {
     let config = &api.service.config;
-    let flush = if config.flush.kind == FlushType::Sync { "SYNC_FLUSH" } else { "ASYNC_FLUSH" };
+    let flush = if config.flush.kind == FlushMode::Sync { "SYNC_FLUSH" } else { "ASYNC_FLUSH" };
     let lines = [
         format!("brokerClusterName={}", config.cluster),
         format!("brokerName={}", api.service.topology.own_broker_name()),

@@ -8,9 +8,9 @@
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{EntryId, Epoch, NodeId};
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::election::lease::FollowerLease;
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::Fingerprinter;
 use crate::membership::voters::Voters;
 use crate::{Action, Message, Moment, Problem, VoteRequest, VoteResponse};
 
@@ -70,7 +70,7 @@ impl Campaign {
         }
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self {
             epoch,
             cause,
@@ -178,7 +178,7 @@ impl Core {
             Cause::Transfer => now.plus(timeout),
             Cause::Ordered { expires } | Cause::Forced { expires, .. } => expires,
         };
-        self.state = State::Candidate(Campaign {
+        self.state = RoleState::Candidate(Campaign {
             epoch,
             cause,
             phase,
@@ -206,7 +206,7 @@ impl Core {
 
     /// Asks every member that has not voted for this node yet.
     fn request_votes(&self, out: &mut Vec<Action>) {
-        let State::Candidate(campaign) = &self.state else { return };
+        let RoleState::Candidate(campaign) = &self.state else { return };
         let request = VoteRequest {
             epoch: campaign.epoch,
             pre_vote: campaign.phase == Phase::PreVote,
@@ -232,7 +232,7 @@ impl Core {
             return;
         }
         let own_last = self.log.last();
-        let State::Candidate(campaign) = &mut self.state else { return };
+        let RoleState::Candidate(campaign) = &mut self.state else { return };
         let pre_vote = campaign.phase == Phase::PreVote;
         if campaign.epoch != response.epoch || pre_vote != response.pre_vote {
             return;
@@ -261,7 +261,7 @@ impl Core {
     }
 
     pub(crate) fn stop_waiting_for(&mut self, peer: NodeId, now: Moment, out: &mut Vec<Action>) {
-        if let State::Candidate(campaign) = &mut self.state
+        if let RoleState::Candidate(campaign) = &mut self.state
             && matches!(campaign.cause, Cause::Forced { .. })
             && self.log.last().epoch.leader() == Some(peer)
         {
@@ -272,7 +272,7 @@ impl Core {
 
     /// Moves on to the vote, wins or gives up, depending on the answers so far.
     fn advance_campaign(&mut self, now: Moment, out: &mut Vec<Action>) {
-        let State::Candidate(campaign) = &self.state else { return };
+        let RoleState::Candidate(campaign) = &self.state else { return };
         let epoch = campaign.epoch;
         let has_won = self.has_won(campaign);
         let answered = |node| node == self.node() || campaign.answers.contains(&node);
@@ -341,7 +341,7 @@ impl Core {
 
     pub(crate) fn candidate_tick(&mut self, now: Moment, out: &mut Vec<Action>) {
         let highest = self.highest;
-        let State::Candidate(campaign) = &mut self.state else { return };
+        let RoleState::Candidate(campaign) = &mut self.state else { return };
         let pre_vote = campaign.phase == Phase::PreVote;
         let (epoch, released) = (campaign.epoch, campaign.released);
         let stale = pre_vote && highest.number >= epoch.number;
@@ -375,7 +375,7 @@ impl Core {
 
     pub(crate) fn campaign_cause(&self) -> Option<Cause> {
         match &self.state {
-            State::Candidate(campaign) => Some(campaign.cause),
+            RoleState::Candidate(campaign) => Some(campaign.cause),
             _ => None,
         }
     }

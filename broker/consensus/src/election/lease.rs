@@ -15,12 +15,12 @@ use std::time::Duration;
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Epoch, NodeId};
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::Fingerprinter;
 use crate::membership::voters::Voters;
 use crate::replication::leader::LeaderState;
 use crate::replication::progress::Progress;
 use crate::timing::reliable_part;
-use crate::{Mode, Moment, Timing, core::Core, core::State};
+use crate::{Mode, Moment, Timing, core::Core, core::RoleState};
 
 /// After its last slow round, a leader asks for long leases for this many times [`Timing::lease`].
 const LONG_LEASES: u32 = 5;
@@ -47,7 +47,7 @@ impl FollowerLease {
         *self = Self { to, until, sticks_until: sticks_until.max(until) };
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self { to, until, sticks_until } = *self;
         if fingerprint.until(until).until(sticks_until).is_ahead(sticks_until) {
             fingerprint.epoch(to);
@@ -87,7 +87,7 @@ impl LongLeases {
         self.0 = start..now.plus(timing.lease.saturating_mul(LONG_LEASES));
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let is_used = !self.0.is_empty();
         fingerprint.heard(is_used.then_some(self.0.start)).heard(is_used.then_some(self.0.end));
     }
@@ -137,17 +137,17 @@ impl Core {
     /// lease. Cheap enough to call before every delivery.
     pub fn serving(&self, now: Moment) -> bool {
         match &self.state {
-            State::Leader(leader) => {
+            RoleState::Leader(leader) => {
                 let leased = now < self.lease_end(leader) || planted(Fault::ServeAfterLease);
                 self.commit >= leader.first && leased
             }
-            State::Follower | State::Candidate(_) => false,
+            RoleState::Follower | RoleState::Candidate(_) => false,
         }
     }
 
     /// Whether this leader would serve if its lease were the long one. Requests then wait for the renewal.
     pub(crate) fn renewing_lease(&self, now: Moment) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
+        let RoleState::Leader(leader) = &self.state else { return false };
         let is_recent = now < self.lease_end_with(leader, |_| self.config.timing.lease);
         self.commit >= leader.first && is_recent && !self.serving(now)
     }
@@ -155,13 +155,13 @@ impl Core {
     /// Switches to long leases if responses are too slow to keep a short one. With a write quorum of one, the leader
     /// always does: the end of its lease would leave the outcome of writes unknown.
     pub(crate) fn choose_lease(&mut self, now: Moment) {
-        let State::Leader(leader) = &self.state else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let timing = &self.config.timing;
         let first_end = leader.since.plus(reliable_part(timing.short_lease()));
         let is_slow = now >= self.member_leases_end(leader, |_| timing.short_lease()).max(first_end);
         let needs_long =
             timing.short_lease() < timing.lease && (is_slow || self.membership().write_quorum() == 1);
-        if let (true, State::Leader(leader)) = (needs_long, &mut self.state) {
+        if let (true, RoleState::Leader(leader)) = (needs_long, &mut self.state) {
             leader.long_leases.extend(now, timing);
         }
     }

@@ -3,7 +3,7 @@
 use mainstay_planted::{Fault, planted};
 use mainstay_record::Epoch;
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::{Action, Mode, Moment, Order, StepError};
 
 impl Core {
@@ -17,7 +17,7 @@ impl Core {
             Order::Campaign { epoch, expires } | Order::Promote { epoch, expires } => (epoch, expires),
         };
         let epoch = Epoch::new(number, self.node());
-        if matches!(&self.state, State::Candidate(campaign) if campaign.epoch == epoch) {
+        if matches!(&self.state, RoleState::Candidate(campaign) if campaign.epoch == epoch) {
             return Ok(());
         }
         if !self.may_be_elected() {
@@ -41,8 +41,8 @@ impl Core {
         }
         self.problem = None;
         let released = match &self.state {
-            State::Leader(leader) => Some(leader.epoch),
-            State::Follower | State::Candidate(_) => None,
+            RoleState::Leader(leader) => Some(leader.epoch),
+            RoleState::Follower | RoleState::Candidate(_) => None,
         };
         match order {
             Order::Campaign { .. } => self.start_ordered_election(epoch, expires, released, now, out),
@@ -56,7 +56,7 @@ impl Core {
             return Err(StepError::NotAsync);
         }
         let known_leader = self.leader();
-        let State::Leader(leader) = &mut self.state else {
+        let RoleState::Leader(leader) = &mut self.state else {
             return Err(StepError::NotLeader { leader: known_leader });
         };
         if leader.epoch != epoch {

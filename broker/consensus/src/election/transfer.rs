@@ -6,7 +6,7 @@
 
 use mainstay_record::{LogIndex, NodeId};
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::replication::progress::Progress;
 use crate::{Action, Message, Moment, StepError, TimeoutNow};
 
@@ -28,8 +28,8 @@ pub(crate) enum Stage {
 impl Core {
     pub(crate) fn transfer_target(&self) -> Option<NodeId> {
         match &self.state {
-            State::Leader(leader) => leader.transfer.map(|transfer| transfer.to),
-            State::Follower | State::Candidate(_) => None,
+            RoleState::Leader(leader) => leader.transfer.map(|transfer| transfer.to),
+            RoleState::Follower | RoleState::Candidate(_) => None,
         }
     }
 
@@ -39,7 +39,7 @@ impl Core {
         now: Moment,
         out: &mut Vec<Action>,
     ) -> Result<(), StepError> {
-        let State::Leader(leader) = &self.state else {
+        let RoleState::Leader(leader) = &self.state else {
             return Err(StepError::NotLeader { leader: self.leader() });
         };
         if let Some(transfer) = leader.transfer {
@@ -48,7 +48,7 @@ impl Core {
         }
         let to = self.successor(to, now)?;
         let until = now.plus(self.config.timing.election.end);
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.transfer = Some(LeadershipTransfer { to, stage: Stage::CatchingUp, until });
         }
         self.advance_transfer(now, out);
@@ -58,7 +58,7 @@ impl Core {
     /// The requested successor, or the most advanced member. It must have been heard recently and be able to win the
     /// election.
     fn successor(&self, to: Option<NodeId>, now: Moment) -> Result<NodeId, StepError> {
-        let State::Leader(leader) = &self.state else {
+        let RoleState::Leader(leader) = &self.state else {
             return Err(StepError::NotLeader { leader: self.leader() });
         };
         let recent = |heard: Moment| now < heard.plus(self.config.timing.lease);
@@ -97,7 +97,7 @@ impl Core {
         let until = now.plus(self.config.timing.election.start);
         let may_never_commit = self.transfer_target().is_some()
             && (self.log.persisted() < last || self.needs_recovering_member());
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let epoch = leader.epoch;
         let Some(transfer) = &mut leader.transfer else { return };
         let caught_up = leader.peers.iter().any(|peer| peer.id == transfer.to && peer.matched == last);
@@ -110,7 +110,7 @@ impl Core {
     }
 
     fn needs_recovering_member(&self) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
+        let RoleState::Leader(leader) = &self.state else { return false };
         let has_log = |node| leader.peer(node).is_none_or(|peer| peer.integrity.caught_up);
         let membership = self.membership();
         membership.voter_sets().any(|voters| voters.count(has_log) < membership.copies_to_commit(voters))
@@ -119,7 +119,7 @@ impl Core {
     /// Ends a transfer that took too long. Returns whether this node still leads.
     pub(crate) fn transfer_tick(&mut self, now: Moment, out: &mut Vec<Action>) -> bool {
         self.advance_transfer(now, out);
-        let State::Leader(leader) = &mut self.state else { return false };
+        let RoleState::Leader(leader) = &mut self.state else { return false };
         let epoch = leader.epoch;
         match leader.transfer {
             Some(transfer) if now >= transfer.until => match transfer.stage {
@@ -151,7 +151,7 @@ impl Core {
         let follows = self.follower.as_ref().is_some_and(|follower| follower.epoch == order.epoch);
         let from_leader = order.epoch.leader() == Some(from) && order.epoch == self.hard.voted_epoch;
         let can_lead = self.is_member() && self.integrity.caught_up;
-        if follows && from_leader && can_lead && matches!(self.state, State::Follower) {
+        if follows && from_leader && can_lead && matches!(self.state, RoleState::Follower) {
             self.start_transfer_election(order.epoch, now, out);
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mainstay_planted::{Fault, planted};
 use mainstay_record::NodeId;
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::{Action, Message, Mode, Moment, StepError, VoteRequest, VoteResponse};
 
 impl Core {
@@ -71,18 +71,20 @@ impl Core {
     /// campaign.
     fn remains_in_charge(&self, request: &VoteRequest, now: Moment) -> bool {
         match &self.state {
-            State::Leader(leader) => {
+            RoleState::Leader(leader) => {
                 let released = leader.has_released_lease() && request.released == Some(leader.epoch);
                 !released && self.in_charge(now)
             }
-            State::Follower | State::Candidate(_) => false,
+            RoleState::Follower | RoleState::Candidate(_) => false,
         }
     }
 
     pub(crate) fn in_charge(&self, now: Moment) -> bool {
         match &self.state {
-            State::Leader(leader) => now < self.lease_end(leader) || !self.lost_quorum_contact(leader, now),
-            State::Follower | State::Candidate(_) => false,
+            RoleState::Leader(leader) => {
+                now < self.lease_end(leader) || !self.lost_quorum_contact(leader, now)
+            }
+            RoleState::Follower | RoleState::Candidate(_) => false,
         }
     }
 
@@ -97,7 +99,7 @@ impl Core {
     /// A member that must refuse a candidate because its own log is better campaigns soon itself, if it may.
     fn campaign_soon_if_better(&mut self, request: &VoteRequest, now: Moment) {
         let has_better_log = request.last < self.log.last() && !self.follower_lease.blocks(None, now);
-        if has_better_log && matches!(self.state, State::Follower) && self.may_start_election() {
+        if has_better_log && matches!(self.state, RoleState::Follower) && self.may_start_election() {
             let soon = self.jitter.within(&(Duration::ZERO..self.config.timing.heartbeat));
             self.election_at = self.election_at.min(now.plus(soon));
         }

@@ -21,7 +21,7 @@ use mainstay_planted::{Fault, planted};
 use mainstay_record::{BatchKind, LogIndex, NodeId};
 
 use super::voters::Voters;
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::replication::leader::LeaderState;
 use crate::replication::progress::Progress;
 use crate::{Action, Membership, Mode, Moment, StepError};
@@ -64,7 +64,7 @@ impl Core {
         if let Some(node) = requested.members().iter().find(lags).filter(|_| changes_mode) {
             return Err(StepError::ModeNeedsAll(*node));
         }
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.change = Some(requested);
         }
         self.refresh_peers(&[], now);
@@ -74,7 +74,7 @@ impl Core {
     }
 
     fn leader_open_for_changes(&self) -> Result<&LeaderState, StepError> {
-        let State::Leader(leader) = &self.state else {
+        let RoleState::Leader(leader) = &self.state else {
             return Err(StepError::NotLeader { leader: self.leader() });
         };
         match &leader.transfer {
@@ -86,7 +86,8 @@ impl Core {
     /// Fails unless the current membership is committed, and neither joint nor forced.
     fn ensure_no_change_in_progress(&self) -> Result<(), StepError> {
         let version = self.membership().version();
-        let is_proposed = matches!(&self.state, State::Leader(leader) if leader.next_membership.is_some());
+        let is_proposed =
+            matches!(&self.state, RoleState::Leader(leader) if leader.next_membership.is_some());
         let is_transitional = self.membership().is_joint() || self.membership().is_forced();
         if is_proposed || is_transitional || !self.membership_committed() {
             return Err(StepError::ChangeInProgress { version });
@@ -95,7 +96,7 @@ impl Core {
     }
 
     pub(crate) fn is_changing(&self, now: Moment) -> bool {
-        let State::Leader(leader) = &self.state else { return self.membership().is_joint() };
+        let RoleState::Leader(leader) = &self.state else { return self.membership().is_joint() };
         // A leader that does not serve may never commit it, and then needs a forced membership.
         let is_uncommitted = (self.serving(now) || self.renewing_lease(now))
             && (leader.next_membership.is_some() || !self.membership_committed());
@@ -111,7 +112,7 @@ impl Core {
         if self.membership().is_joint() {
             return Err(StepError::ChangeInProgress { version: self.membership().version() });
         }
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             if leader.next_membership.as_ref().is_some_and(Membership::is_joint) {
                 let version = self.memberships.current().version();
                 return Err(StepError::ChangeInProgress { version });
@@ -124,7 +125,7 @@ impl Core {
 
     /// Takes the next step of the change as soon as that is possible.
     pub(crate) fn advance_change(&mut self, now: Moment, out: &mut Vec<Action>) {
-        let State::Leader(leader) = &self.state else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         if leader.transfer.is_some() || leader.next_membership.is_some() || self.commit < leader.first {
             return;
         }
@@ -168,7 +169,7 @@ impl Core {
 
     pub(crate) fn propose_membership(&mut self, membership: Membership, out: &mut Vec<Action>) {
         let payload: Bytes = membership.encode();
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.change = None;
             leader.next_membership = Some(membership);
             out.push(Action::Seal { kind: BatchKind::Membership, payload });
@@ -204,7 +205,7 @@ impl Core {
         let (own, last) = (self.node(), self.log.last().index);
         let notice_until = now.plus(self.config.timing.election.end.saturating_mul(REMOVAL_NOTICE));
         let members = self.memberships.current().members();
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let learners = leader.change.as_ref().map_or(&[][..], Voters::members);
         let is_peer = |node: NodeId| members.contains(&node) || learners.contains(&node);
         leader
@@ -225,7 +226,7 @@ impl Core {
     /// it.
     pub(crate) fn drop_removed_peers(&mut self, now: Moment) {
         let removed_at = self.memberships.in_log_at().unwrap_or(LogIndex(u64::MAX));
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             let is_done = |peer: &Progress| {
                 peer.leaves_at <= now || (peer.leaves_at != Moment::NEVER && peer.matched >= removed_at)
             };

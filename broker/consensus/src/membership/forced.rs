@@ -13,7 +13,7 @@
 use mainstay_record::LogIndex;
 
 use super::voters::Voters;
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::{Action, Membership, Moment, StepError};
 
 impl Core {
@@ -31,7 +31,7 @@ impl Core {
         out.push(Action::StoreForcedMembership(membership.clone()));
         let former = self.membership().members().to_vec();
         self.memberships.set_forced(membership.clone());
-        if matches!(self.state, State::Leader(_)) {
+        if matches!(self.state, RoleState::Leader(_)) {
             self.propose_membership(membership, out);
             self.refresh_peers(&former, now);
             return Ok(());

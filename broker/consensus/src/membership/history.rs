@@ -3,7 +3,7 @@
 
 use mainstay_record::{Batch, BatchKind, LogIndex};
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::Fingerprinter;
 use crate::{LogSummary, Membership, MembershipError};
 
 #[derive(Debug, Clone)]
@@ -15,7 +15,7 @@ pub(crate) struct MembershipHistory {
 }
 
 impl MembershipHistory {
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self { entries, forced } = self;
         fingerprint.word(entries.len() as u64);
         for (at, membership) in entries {

@@ -6,8 +6,8 @@
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Batch, EntryId, Epoch, LogIndex, NodeId};
 
-use crate::core::{Core, State};
-use crate::fingerprint::Fingerprint;
+use crate::core::{Core, RoleState};
+use crate::fingerprint::Fingerprinter;
 use crate::membership::history::MembershipHistory;
 use crate::replication::snapshot::PendingSnapshot;
 use crate::{Action, Append, AppendHeader, AppendResponse, Membership, Message, Moment, StepError, TailFate};
@@ -67,7 +67,7 @@ impl FollowerState {
         self.matched
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self { epoch, silent: _, matched, acknowledged, caught_up_at, round, deferred, pending_snapshot } =
             self;
         fingerprint.epoch(*epoch).word(matched.0).word(acknowledged.0).round(*epoch, *round);
@@ -163,9 +163,9 @@ impl Core {
         self.raise_voted_epoch(header.epoch, out);
         self.note_epoch(header.epoch);
         let steps_down = match &self.state {
-            State::Follower => false,
-            State::Candidate(campaign) => campaign.yields_to(header.epoch),
-            State::Leader(_) => true,
+            RoleState::Follower => false,
+            RoleState::Candidate(campaign) => campaign.yields_to(header.epoch),
+            RoleState::Leader(_) => true,
         };
         if steps_down {
             self.become_follower(now);

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{Batch, BatchKind, Epoch, LogIndex, NodeId};
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::election::candidate::Cause;
 use crate::election::lease::{FollowerLease, LongLeases};
 use crate::election::transfer::{LeadershipTransfer, Stage};
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::Fingerprinter;
 use crate::membership::history::MembershipHistory;
 use crate::membership::voters::Voters;
 use crate::replication::progress::Progress;
@@ -48,7 +48,7 @@ impl LeaderState {
         self.transfer.is_some_and(|transfer| transfer.stage == Stage::Released)
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self {
             epoch,
             first,
@@ -103,7 +103,7 @@ impl Core {
         // The lease that this node gave to the previous leader has ended or was released, or it would not lead now.
         // Clear it, so that it blocks no vote if this node steps down soon.
         self.follower_lease = FollowerLease::after_restart(epoch, now);
-        self.state = State::Leader(LeaderState {
+        self.state = RoleState::Leader(LeaderState {
             epoch,
             first: last.next(),
             since: now,
@@ -158,7 +158,7 @@ impl Core {
         membership: Membership,
         now: Moment,
     ) -> Result<(), StepError> {
-        let State::Leader(leader) = &mut self.state else { return Err(StepError::MembershipFixed) };
+        let RoleState::Leader(leader) = &mut self.state else { return Err(StepError::MembershipFixed) };
         if leader.next_membership.as_ref() == Some(&membership) {
             leader.next_membership = None;
         } else if membership != *self.memberships.current() {
@@ -171,7 +171,7 @@ impl Core {
     }
 
     pub(crate) fn advance_commit(&mut self, out: &mut Vec<Action>) {
-        let State::Leader(leader) = &self.state else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let own = if planted(Fault::CountUnpersisted) { self.log.last().index } else { self.log.persisted() };
         let own_id = self.node();
         let matched = |node| match leader.peer(node) {
@@ -201,14 +201,14 @@ impl Core {
         if !self.transfer_tick(now, out) {
             return;
         }
-        let State::Leader(leader) = &self.state else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         if self.membership().mode() == Mode::Raft && self.lost_quorum_contact(leader, now) {
             self.become_follower(now);
             return;
         }
         self.choose_lease(now);
         let heartbeat = self.config.timing.heartbeat;
-        if let State::Leader(leader) = &mut self.state
+        if let RoleState::Leader(leader) = &mut self.state
             && now >= leader.heartbeat_at
         {
             leader.heartbeat_at = now.plus(heartbeat);
@@ -225,7 +225,7 @@ impl Core {
     /// Called when another node has seen a newer epoch: the leader of an older one steps down.
     pub(crate) fn deposed_by(&mut self, epoch: Epoch, now: Moment) {
         self.note_epoch(epoch);
-        if matches!(&self.state, State::Leader(leader) if leader.epoch < epoch) {
+        if matches!(&self.state, RoleState::Leader(leader) if leader.epoch < epoch) {
             self.become_follower(now);
         }
     }

@@ -4,7 +4,7 @@
 
 use mainstay_record::{EntryId, Epoch, LogIndex};
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::Fingerprinter;
 use crate::{LogIntegrity, Membership};
 
 /// A summary of the entries before the log's start. They are committed, and only their effect on the state is
@@ -93,7 +93,7 @@ impl LogTable {
         shared
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self { base, epochs, last, persisted } = self;
         fingerprint.entry(*base).word(epochs.len() as u64).entry(*last).word(persisted.0);
         for (epoch, first) in epochs {

@@ -9,9 +9,9 @@ use std::time::Duration;
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{EntryId, Epoch, LogIndex, NodeId};
 
-use crate::core::{Core, State};
+use crate::core::{Core, RoleState};
 use crate::election::lease::{round_at, round_start};
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::Fingerprinter;
 use crate::replication::log::LogTable;
 use crate::timing::reliable_part;
 use crate::{Action, Append, AppendHeader, AppendResponse, LogIntegrity, Message, Moment, StepError};
@@ -52,7 +52,7 @@ enum ProgressState {
 }
 
 /// The result of comparing the two logs after a rejection.
-enum Rejection {
+enum LogComparison {
     /// They can be equal up to here.
     Agreement(LogIndex),
     /// The member's log starts after this entry, which the leader has as well.
@@ -62,7 +62,7 @@ enum Rejection {
 }
 
 /// The fields that all messages of one step share.
-struct Outgoing<'a> {
+struct SharedFields<'a> {
     log: &'a LogTable,
     epoch: Epoch,
     membership: u64,
@@ -75,7 +75,7 @@ struct Outgoing<'a> {
     pause: Duration,
 }
 
-impl Outgoing<'_> {
+impl SharedFields<'_> {
     fn header(&self, prev: EntryId, losses: u64) -> AppendHeader {
         let Self { epoch, membership, commit, round, lease, .. } = *self;
         AppendHeader { epoch, membership, prev, commit, losses, round, lease }
@@ -104,7 +104,7 @@ impl Progress {
         }
     }
 
-    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprint<'_>) {
+    pub(crate) fn add_to(&self, fingerprint: &mut Fingerprinter<'_>) {
         let Self {
             id,
             matched,
@@ -128,7 +128,7 @@ impl Progress {
     }
 
     /// Sends entries as far as the window allows.
-    fn stream(&mut self, outgoing: &Outgoing<'_>, out: &mut Vec<Action>) {
+    fn stream(&mut self, outgoing: &SharedFields<'_>, out: &mut Vec<Action>) {
         let ProgressState::Stream { started_after } = self.state else { return };
         let open_through = LogIndex(self.matched.max(started_after).0.saturating_add(outgoing.window));
         let mut through = outgoing.log.last().index.min(open_through);
@@ -151,7 +151,7 @@ impl Progress {
     }
 
     /// Called when the log no longer has what the member lacks.
-    fn send_snapshot(&mut self, outgoing: &Outgoing<'_>, out: &mut Vec<Action>) {
+    fn send_snapshot(&mut self, outgoing: &SharedFields<'_>, out: &mut Vec<Action>) {
         self.matched = LogIndex::ZERO;
         if self.state == ProgressState::Snapshot || outgoing.now < self.snapshot_at {
             return;
@@ -162,7 +162,7 @@ impl Progress {
     }
 
     /// Sends an empty message at `next`: a probe, or a heartbeat that also reveals lost messages.
-    fn send_empty(&mut self, outgoing: &Outgoing<'_>, out: &mut Vec<Action>) {
+    fn send_empty(&mut self, outgoing: &SharedFields<'_>, out: &mut Vec<Action>) {
         self.next = self.next.max(outgoing.log.base().index.next());
         let Some(prev) = outgoing.log.entry(self.next.prev()) else { return };
         if self.state == ProgressState::Probe {
@@ -236,7 +236,7 @@ impl Core {
         let last = self.log.last().index;
         let rejection = self.rejection(&response);
         let probe_timeout = reliable_part(self.config.timing.lease);
-        let State::Leader(leader) = &mut self.state else { return Ok(()) };
+        let RoleState::Leader(leader) = &mut self.state else { return Ok(()) };
         if response.epoch != leader.epoch {
             return Ok(());
         }
@@ -264,28 +264,28 @@ impl Core {
             return Ok(());
         }
         match rejection {
-            Rejection::LogStart(start) => peer.starts_after(start),
-            Rejection::Agreement(agreement) if peer.back_off(agreement) => {}
-            Rejection::Agreement(_) => return Ok(()),
-            Rejection::NoMatch => {}
+            LogComparison::LogStart(start) => peer.starts_after(start),
+            LogComparison::Agreement(agreement) if peer.back_off(agreement) => {}
+            LogComparison::Agreement(_) => return Ok(()),
+            LogComparison::NoMatch => {}
         }
         self.each_peer(now, out, |peer, outgoing, out| match rejection {
             _ if peer.id != from => {}
-            Rejection::NoMatch => peer.send_snapshot(outgoing, out),
-            Rejection::LogStart(_) | Rejection::Agreement(_) => peer.send_empty(outgoing, out),
+            LogComparison::NoMatch => peer.send_snapshot(outgoing, out),
+            LogComparison::LogStart(_) | LogComparison::Agreement(_) => peer.send_empty(outgoing, out),
         });
         Ok(())
     }
 
     /// Where this log can match the log of a follower that rejected a message.
-    fn rejection(&self, response: &AppendResponse) -> Rejection {
+    fn rejection(&self, response: &AppendResponse) -> LogComparison {
         let hint = EntryId { epoch: response.index_epoch, index: response.index };
         if response.floor {
             let shared = self.log.entry(hint.index) == Some(hint);
-            return if shared { Rejection::LogStart(hint.index) } else { Rejection::NoMatch };
+            return if shared { LogComparison::LogStart(hint.index) } else { LogComparison::NoMatch };
         }
         let agreement = self.log.agreement(hint.index, hint.epoch);
-        agreement.map_or(Rejection::NoMatch, |entry| Rejection::Agreement(entry.index))
+        agreement.map_or(LogComparison::NoMatch, |entry| LogComparison::Agreement(entry.index))
     }
 
     /// Sends new entries to all members as far as their windows allow.
@@ -305,19 +305,19 @@ impl Core {
         &mut self,
         now: Moment,
         out: &mut Vec<Action>,
-        act: impl Fn(&mut Progress, &Outgoing<'_>, &mut Vec<Action>),
+        act: impl Fn(&mut Progress, &SharedFields<'_>, &mut Vec<Action>),
     ) {
-        let State::Leader(leader) = &self.state else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         // Followers that hear a leader which does not hear them must be free to vote for another one.
         let asks_for_lease = !leader.has_released_lease() && !self.lost_quorum_contact(leader, now);
         let round = if asks_for_lease { round_at(now) } else { 0 };
         let lease = round_start(round).map(|start| leader.long_leases.lease_of(start, &self.config.timing));
         let window = self.config.max_inflight_batches.max(1);
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let (epoch, commit, pause) = (leader.epoch, self.commit, self.config.timing.lease);
         let membership = self.memberships.current().version();
         let outgoing =
-            Outgoing { log: &self.log, epoch, membership, commit, round, lease, window, now, pause };
+            SharedFields { log: &self.log, epoch, membership, commit, round, lease, window, now, pause };
         for peer in &mut leader.peers {
             act(peer, &outgoing, out);
         }
@@ -325,7 +325,7 @@ impl Core {
 
     /// Messages in flight may be lost. For snapshots see [`Core::snapshot_ended`].
     pub(crate) fn disconnected(&mut self, peer: NodeId) {
-        if let State::Leader(leader) = &mut self.state
+        if let RoleState::Leader(leader) = &mut self.state
             && let Some(peer) = leader.peers.iter_mut().find(|progress| progress.id == peer)
             && peer.state != ProgressState::Snapshot
         {
@@ -335,7 +335,7 @@ impl Core {
 
     /// Goes back to the first batch that was not sent.
     pub(crate) fn unsent(&mut self, peer: NodeId, from: LogIndex) {
-        if let State::Leader(leader) = &mut self.state
+        if let RoleState::Leader(leader) = &mut self.state
             && let Some(peer) = leader.peers.iter_mut().find(|progress| progress.id == peer)
             && matches!(peer.state, ProgressState::Stream { .. })
             && peer.matched < from
@@ -346,7 +346,7 @@ impl Core {
 
     /// The snapshot transfer to this member has ended. The answer to the next probe shows whether it needs another.
     pub(crate) fn snapshot_ended(&mut self, to: NodeId, epoch: Epoch) {
-        if let State::Leader(leader) = &mut self.state
+        if let RoleState::Leader(leader) = &mut self.state
             && leader.epoch == epoch
             && let Some(peer) = leader.peers.iter_mut().find(|progress| progress.id == to)
             && peer.state == ProgressState::Snapshot

@@ -5,7 +5,7 @@
 //! cut links and orders, and how often time passes. A *prompt* link delivers messages at once; a *slow* one delivers
 //! them in any order, late or never. A slow disk reports at any time, and a crash may lose what is still being written.
 //! Time jumps to the next moment at which a core would behave differently, and a node may notice that late.
-//! `mainstay_consensus::Fingerprint` tells which states are equal.
+//! `mainstay_consensus::Fingerprinter` tells which states are equal.
 //!
 //! `MAINSTAY_MODEL_SECONDS=600 cargo test -p mainstay-consensus --test model <scope> -- --nocapture` continues beyond
 //! the limits of a test run until the time is up or nothing is left. `MAINSTAY_MODEL_DEPTH=20` changes the depth.

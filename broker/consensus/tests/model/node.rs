@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use mainstay_consensus::{Config, Core, HardState, LogIntegrity, LogSummary, Membership, Moment};
+use mainstay_consensus::{Core, CoreConfig, HardState, LogIntegrity, LogSummary, Membership, Moment};
 use mainstay_record::{Batch, BatchKind, EntryId, Epoch, LogIndex, LogPosition, NodeId};
 
 use crate::scope::Scope;
@@ -83,8 +83,12 @@ impl Node {
         self.booted = now;
         self.log = self.disk.clone();
         self.applied = 0;
-        let config =
-            Config { node: self.id, timing: scope.timing.clone(), seed, max_inflight_batches: scope.window };
+        let config = CoreConfig {
+            node: self.id,
+            timing: scope.timing.clone(),
+            seed,
+            max_inflight_batches: scope.window,
+        };
         let summary = LogSummary {
             integrity: self.integrity,
             forced_membership: self.forced_membership.clone(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mainstay_consensus::{
-    Config, Core, HardState, LogIntegrity, LogSummary, Membership, Mode, Moment, Timing,
+    Core, CoreConfig, HardState, LogIntegrity, LogSummary, Membership, Mode, Moment, Timing,
 };
 use mainstay_record::{EntryId, NodeId};
 
@@ -253,7 +253,7 @@ fn seed(raw: u64, timing: &Timing, membership: &Membership) -> u64 {
         };
         let timing = Timing { election: election.clone(), ..timing.clone() };
         let node = NodeId::new(raw).unwrap();
-        let config = Config { node, timing, seed: *seed, max_inflight_batches: 1 };
+        let config = CoreConfig { node, timing, seed: *seed, max_inflight_batches: 1 };
         let drawn = Core::new(config, HardState::default(), log, Moment::default()).next_wakeup();
         end.since(drawn) < Duration::from_millis(10)
     };

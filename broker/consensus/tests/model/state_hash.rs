@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use mainstay_consensus::{Fingerprint, Membership, Moment};
+use mainstay_consensus::{Fingerprinter, Membership, Moment};
 use mainstay_record::{Batch, Epoch};
 
 use crate::node::{DiskOp, Node};
@@ -56,7 +56,7 @@ impl StateHasher {
             self.words.clear();
             self.words.push((envelope.from << 8 | envelope.to) as u64);
             let clock = |epoch| leader_clock(world, epoch);
-            Fingerprint::new(
+            Fingerprinter::new(
                 &world.scope.timing,
                 Moment::default(),
                 &clock,
@@ -83,7 +83,7 @@ impl StateHasher {
         if let Some(core) = &node.core {
             self.deadlines.clear();
             let (now, clock) = (node.local(world.now), |epoch| leader_clock(world, epoch));
-            Fingerprint::new(&world.scope.timing, now, &clock, &mut self.words, &mut self.deadlines)
+            Fingerprinter::new(&world.scope.timing, now, &clock, &mut self.words, &mut self.deadlines)
                 .core(core);
         }
         let words = &mut self.words;
@@ -144,7 +144,7 @@ impl StateHasher {
         self.words.clear();
         self.deadlines.clear();
         let (now, clock) = (node.local(world.now), |epoch| leader_clock(world, epoch));
-        Fingerprint::new(&world.scope.timing, now, &clock, &mut self.words, &mut self.deadlines).core(core);
+        Fingerprinter::new(&world.scope.timing, now, &clock, &mut self.words, &mut self.deadlines).core(core);
         self.deadlines.iter().map(|moment| node.true_time(*moment)).filter(|at| *at > world.now).min()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use mainstay_consensus::{
-    Action, Append, AppendHeader, Config, Core, ElectionRole, Event, HardState, LogIntegrity, LogSummary,
+    Action, Append, AppendHeader, Core, CoreConfig, ElectionRole, Event, HardState, LogIntegrity, LogSummary,
     Membership, Message, Mode, Moment, PrefixSummary, StepError, Timing, View,
 };
 use mainstay_record::{
@@ -282,8 +282,8 @@ pub(crate) fn start(raw: u64, log: &[Batch], membership: &Membership, now: Momen
     Core::new(config(raw), HardState::default(), summary(&whole, log, membership), now)
 }
 
-fn config(raw: u64) -> Config {
-    Config { node: node(raw), timing: Timing::default(), seed: raw, max_inflight_batches: 8 }
+fn config(raw: u64) -> CoreConfig {
+    CoreConfig { node: node(raw), timing: Timing::default(), seed: raw, max_inflight_batches: 8 }
 }
 
 /// A core that starts from what a replica has stored.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use mainstay_consensus::{
-    Config, Core, HardState, LogIntegrity, LogSummary, Membership, Moment, PrefixSummary,
+    Core, CoreConfig, HardState, LogIntegrity, LogSummary, Membership, Moment, PrefixSummary,
 };
 use mainstay_record::{Batch, BatchKind, EntryId, Epoch, LogIndex, LogPosition, NodeId};
 
@@ -102,8 +102,12 @@ impl Node {
         self.disk_free_at = now;
         self.report_free_at = now;
         self.wake_at = u64::MAX;
-        let config =
-            Config { node: self.id, timing: plan.timing.clone(), seed, max_inflight_batches: plan.window };
+        let config = CoreConfig {
+            node: self.id,
+            timing: plan.timing.clone(),
+            seed,
+            max_inflight_batches: plan.window,
+        };
         let summary = LogSummary {
             integrity: self.integrity,
             forced_membership: self.forced_membership.clone(),

@@ -12,8 +12,8 @@ mod replays;
 mod request_date;
 mod required_rights;
 
-use mainstay_messaging::{Action, Resource, UserName};
-use mainstay_node::config::Auth;
+use mainstay_messaging::{Resource, UserAction, UserName};
+use mainstay_node::config::AuthConfig;
 use mainstay_proto::rocketmq::Code;
 use mainstay_proto::signature::{AUTHORIZATION_HEADER, AuthorizationHeader, DATE_HEADER, SignedDate};
 use mainstay_service::{Access, UserRights, wall_clock};
@@ -47,7 +47,7 @@ pub(crate) struct Authorizer {
 
 /// The authenticated user of a call or stream, whose rights can be checked again later.
 #[derive(Debug, Clone)]
-pub(crate) struct Session {
+pub(crate) struct AuthSession {
     access: Access,
     user: UserName,
     /// Checked again later: no longer valid once the user has another secret.
@@ -57,13 +57,13 @@ pub(crate) struct Session {
 /// An authorized call.
 #[derive(Debug)]
 pub(super) struct Authorized<'a> {
-    pub(super) session: Session,
+    pub(super) session: AuthSession,
     /// A topic that has to exist, because the user may not create it.
     pub(super) existing_topic: Option<&'a mainstay_proto::rocketmq::Resource>,
 }
 
 impl Authorizer {
-    pub(super) fn new(auth: &Auth, access: Access) -> Self {
+    pub(super) fn new(auth: &AuthConfig, access: Access) -> Self {
         Self { access, date_check: DateCheck::new(auth.clock_skew, auth.dates) }
     }
 
@@ -79,8 +79,8 @@ impl Authorizer {
         self.authenticate(metadata, |user, signed_date| {
             request.check(user)?;
             let may_not_create =
-                |topic: &&_| !user.allows(Action::Manage, Resource::Topic(&full_name(Some(*topic))));
-            let session = Session { access: self.access.clone(), user: user.user.clone(), signed_date };
+                |topic: &&_| !user.allows(UserAction::Manage, Resource::Topic(&full_name(Some(*topic))));
+            let session = AuthSession { access: self.access.clone(), user: user.user.clone(), signed_date };
             Ok(Authorized { session, existing_topic: request.topic_to_create().filter(may_not_create) })
         })
     }
@@ -89,9 +89,9 @@ impl Authorizer {
     ///
     /// # Errors
     /// `UNAUTHORIZED`.
-    pub(super) fn authenticate_stream(&self, metadata: &MetadataMap) -> Checked<Session> {
+    pub(super) fn authenticate_stream(&self, metadata: &MetadataMap) -> Checked<AuthSession> {
         self.authenticate(metadata, |user, signed_date| {
-            Ok(Session { access: self.access.clone(), user: user.user.clone(), signed_date })
+            Ok(AuthSession { access: self.access.clone(), user: user.user.clone(), signed_date })
         })
     }
 
@@ -120,7 +120,7 @@ impl Authorizer {
     }
 }
 
-impl Session {
+impl AuthSession {
     pub(super) fn user(&self) -> &str {
         self.user.as_str()
     }
@@ -143,7 +143,8 @@ impl Session {
 
     /// Whether the user may currently publish to `topic`, given by its full name.
     pub(super) fn may_publish(&self, topic: &str) -> bool {
-        self.with_current_user(|user| user.allows(Action::Publish, Resource::Topic(topic))).unwrap_or(false)
+        self.with_current_user(|user| user.allows(UserAction::Publish, Resource::Topic(topic)))
+            .unwrap_or(false)
     }
 
     fn with_current_user<R>(&self, ask: impl FnOnce(&UserRights<'_>) -> R) -> Checked<R> {

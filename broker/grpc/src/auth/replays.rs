@@ -107,12 +107,12 @@ mod tests {
     const NOON: i64 = 1_703_678_400;
 
     /// Calls of one user.
-    struct User {
+    struct UserCalls {
         replays: Replays,
         name: UserName,
     }
 
-    impl User {
+    impl UserCalls {
         fn new() -> Self {
             Self { replays: Replays::default(), name: UserName::new("ann").unwrap() }
         }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn clients_may_sign_the_same_second_many_times() {
-        let user = User::new();
+        let user = UserCalls::new();
         assert!((0..100).all(|_| user.calls(NOON, 8)));
         assert!((0..5000).all(|second| user.calls(NOON + second, 8)));
     }
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn a_used_date_is_a_replay_in_every_time_zone_to_the_west() {
         for zone in [-20, 4, 8, 23] {
-            let user = User::new();
+            let user = UserCalls::new();
             assert!(user.calls(NOON, zone));
             for quarters in 1..40 {
                 let (now, later) = (NOON + quarters * QUARTER_HOUR, zone - quarters);
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_refused_replay_does_not_make_its_time_zone_known() {
-        let user = User::new();
+        let user = UserCalls::new();
         user.calls(NOON, 8);
         user.calls(NOON + 1, 8);
         let later = NOON + 6 * QUARTER_HOUR;
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn clients_in_several_time_zones_may_share_a_user() {
-        let user = User::new();
+        let user = UserCalls::new();
         assert!(user.calls(NOON, 36) && user.calls(NOON, -20), "both dates are new");
         // Clients in the east call at even seconds only, clients in the west at every second.
         let mut refused = 0;
@@ -176,14 +176,14 @@ mod tests {
 
     #[test]
     fn clients_are_accepted_after_their_clocks_are_set_back() {
-        let user = User::new();
+        let user = UserCalls::new();
         assert!((0..3600).all(|second| user.calls(NOON + second, 8)));
         assert!((3600..10_000).all(|second| user.calls(NOON + second, 4)));
     }
 
     #[test]
     fn users_do_not_affect_each_other() {
-        let user = User::new();
+        let user = UserCalls::new();
         let other = UserName::new("ben").unwrap();
         user.calls(NOON, 8);
         assert!(user.replays.record(&other, NOON + 8 * QUARTER_HOUR, Zone(2), NOON + 6 * QUARTER_HOUR));
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn dates_that_cannot_be_current_again_are_forgotten() {
-        let user = User::new();
+        let user = UserCalls::new();
         for second in (0..3 * 86_400).step_by(60) {
             assert!(user.calls(NOON + second, 8));
         }

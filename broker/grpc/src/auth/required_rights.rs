@@ -2,7 +2,7 @@
 //!
 //! A missing or blank name needs no right. The call itself rejects it where a name is required.
 
-use mainstay_messaging::{Action, Resource};
+use mainstay_messaging::{Resource, UserAction};
 use mainstay_proto::rocketmq as wire;
 use mainstay_proto::rocketmq::settings::PubSub;
 use mainstay_proto::rocketmq::{MessageQueue, Settings};
@@ -28,24 +28,24 @@ pub(crate) trait RequiredRights {
 }
 
 fn publish(user: &UserRights<'_>, topic: OptionalResource<'_>) -> Checked<()> {
-    on_topic(user, topic, &[Action::Publish])
+    on_topic(user, topic, &[UserAction::Publish])
 }
 
 fn subscribe(user: &UserRights<'_>, group: OptionalResource<'_>, topic: OptionalResource<'_>) -> Checked<()> {
     on_group(user, group)?;
-    on_topic(user, topic, &[Action::Subscribe])
+    on_topic(user, topic, &[UserAction::Subscribe])
 }
 
 fn on_group(user: &UserRights<'_>, group: OptionalResource<'_>) -> Checked<()> {
-    any_of(user, &[Action::Subscribe], Resource::Group(&full_name(group)))
+    any_of(user, &[UserAction::Subscribe], Resource::Group(&full_name(group)))
 }
 
 /// Requires one of `actions`.
-fn on_topic(user: &UserRights<'_>, topic: OptionalResource<'_>, actions: &[Action]) -> Checked<()> {
+fn on_topic(user: &UserRights<'_>, topic: OptionalResource<'_>, actions: &[UserAction]) -> Checked<()> {
     any_of(user, actions, Resource::Topic(&full_name(topic)))
 }
 
-fn any_of(user: &UserRights<'_>, actions: &[Action], resource: Resource<'_>) -> Checked<()> {
+fn any_of(user: &UserRights<'_>, actions: &[UserAction], resource: Resource<'_>) -> Checked<()> {
     let (Resource::Topic(name) | Resource::Group(name)) = resource;
     if name.trim().is_empty() { Ok(()) } else { Ok(user.require_any(actions, resource)?) }
 }
@@ -56,7 +56,7 @@ fn topic_of(queue: Option<&MessageQueue>) -> OptionalResource<'_> {
 
 impl RequiredRights for wire::QueryRouteRequest {
     fn check(&self, user: &UserRights<'_>) -> Checked<()> {
-        on_topic(user, self.topic.as_ref(), &Action::ALL)
+        on_topic(user, self.topic.as_ref(), &UserAction::ALL)
     }
 
     fn topic_to_create(&self) -> OptionalResource<'_> {
@@ -151,7 +151,7 @@ impl RequiredRights for wire::SyncLiteSubscriptionRequest {
 
 impl RequiredRights for wire::QueryOffsetRequest {
     fn check(&self, user: &UserRights<'_>) -> Checked<()> {
-        on_topic(user, topic_of(self.message_queue.as_ref()), &[Action::Subscribe])
+        on_topic(user, topic_of(self.message_queue.as_ref()), &[UserAction::Subscribe])
     }
 
     fn topic_to_create(&self) -> OptionalResource<'_> {
@@ -169,7 +169,7 @@ impl RequiredRights for Settings {
             Some(PubSub::Subscription(subscription)) => {
                 on_group(user, subscription.group.as_ref())?;
                 let mut topics = subscription.subscriptions.iter().map(|entry| entry.topic.as_ref());
-                topics.try_for_each(|topic| on_topic(user, topic, &[Action::Subscribe]))
+                topics.try_for_each(|topic| on_topic(user, topic, &[UserAction::Subscribe]))
             }
             None => Ok(()),
         }

@@ -21,7 +21,7 @@ use mainstay_node::connection::ConnectionHandle;
 use mainstay_proto::rocketmq::Resource;
 use parking_lot::Mutex;
 
-use crate::auth::Session;
+use crate::auth::AuthSession;
 use crate::clients::ClientKey;
 use crate::transport::http2::DEAD_CONNECTION_TIMEOUT;
 
@@ -50,7 +50,7 @@ pub(crate) struct Recipient {
     /// The connection that the messages were sent over, if known.
     pub(crate) connection: Option<ConnectionHandle>,
     /// `None` without authentication.
-    pub(crate) session: Option<Session>,
+    pub(crate) session: Option<AuthSession>,
 }
 
 #[derive(Debug)]

@@ -17,7 +17,7 @@ const BODY_FIELD: u64 = 4;
 
 /// Which kind of request is read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum RequestKind {
+pub(crate) enum RequestShape {
     Send,
     #[default]
     Other,
@@ -36,7 +36,7 @@ enum Next {
 
 #[derive(Debug, Default)]
 pub(crate) struct DecodedSize {
-    kind: RequestKind,
+    kind: RequestShape,
     /// Where the request ends, and each message that is open within it.
     ends: [usize; MAX_DEPTH + 1],
     depth: usize,
@@ -52,12 +52,12 @@ pub(crate) struct DecodedSize {
 
 impl DecodedSize {
     /// For a message of `length` bytes.
-    pub(super) fn new(kind: RequestKind, length: usize) -> Self {
+    pub(super) fn new(kind: RequestShape, length: usize) -> Self {
         Self { kind, ends: [length; MAX_DEPTH + 1], ..Self::default() }
     }
 
     /// [`Self::bytes`] of a whole message.
-    pub(crate) fn of(kind: RequestKind, message: &[u8]) -> usize {
+    pub(crate) fn of(kind: RequestShape, message: &[u8]) -> usize {
         let mut size = Self::new(kind, message.len());
         size.read(message);
         size.bytes()
@@ -113,8 +113,8 @@ impl DecodedSize {
         let (end, parent_end) = (self.at.saturating_add(length), self.ends[self.depth]);
         // In a send, the only lists are the messages, their properties, and the keys among their system properties.
         let may_hold_list = match self.kind {
-            RequestKind::Send => self.depth == 0 || (self.depth == 1 && field != BODY_FIELD),
-            RequestKind::Other => self.depth < MAX_DEPTH,
+            RequestShape::Send => self.depth == 0 || (self.depth == 1 && field != BODY_FIELD),
+            RequestShape::Other => self.depth < MAX_DEPTH,
         };
         if may_hold_list && end <= parent_end {
             self.depth += 1;
@@ -153,10 +153,10 @@ mod tests {
         // The message claims 4 bytes, but its system properties go on for 20,000.
         let overrun = [&b"\x0A\x04\x1A\xA0\x9C\x01\x07"[..], &[7; 2 * MANY]].concat();
         for (kind, bytes, each) in [
-            (RequestKind::Send, send(MANY, 0, b""), size_of::<Message>()),
-            (RequestKind::Send, send(1, MANY, b""), size_of::<String>()),
-            (RequestKind::Send, overrun, size_of::<String>()),
-            (RequestKind::Other, route, size_of::<Address>()),
+            (RequestShape::Send, send(MANY, 0, b""), size_of::<Message>()),
+            (RequestShape::Send, send(1, MANY, b""), size_of::<String>()),
+            (RequestShape::Send, overrun, size_of::<String>()),
+            (RequestShape::Other, route, size_of::<Address>()),
         ] {
             let (whole, mut split) = (DecodedSize::of(kind, &bytes), DecodedSize::new(kind, bytes.len()));
             bytes.chunks(1).for_each(|byte| split.read(byte));
@@ -166,6 +166,6 @@ mod tests {
 
     #[test]
     fn a_body_adds_nothing_even_if_it_looks_like_a_request() {
-        assert_eq!(DecodedSize::of(RequestKind::Send, &send(1, 8, &send(MANY, 0, b""))), 0);
+        assert_eq!(DecodedSize::of(RequestShape::Send, &send(1, 8, &send(MANY, 0, b""))), 0);
     }
 }

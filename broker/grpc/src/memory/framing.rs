@@ -1,11 +1,11 @@
 //! Follows the messages in the bytes of a gRPC request: where they begin, and what they take once they are decoded.
 
-use super::decoded_size::{DecodedSize, RequestKind};
+use super::decoded_size::{DecodedSize, RequestShape};
 use crate::transport::unary::PREFIX_LEN;
 
 #[derive(Debug, Default)]
 pub(super) struct MessageFraming {
-    kind: RequestKind,
+    kind: RequestShape,
     /// Received bytes of the next message's prefix.
     partial: Vec<u8>,
     /// The announced length of the current message.
@@ -18,7 +18,7 @@ pub(super) struct MessageFraming {
 }
 
 impl MessageFraming {
-    pub(super) fn new(kind: RequestKind) -> Self {
+    pub(super) fn new(kind: RequestShape) -> Self {
         Self { kind, ..Self::default() }
     }
 

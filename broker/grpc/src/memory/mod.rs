@@ -6,6 +6,6 @@ mod request_body;
 mod requests;
 mod responses;
 
-pub(crate) use self::decoded_size::{DecodedSize, RequestKind};
+pub(crate) use self::decoded_size::{DecodedSize, RequestShape};
 pub(crate) use self::requests::{MemoryLimited, Payer, try_reserve_call};
 pub(crate) use self::responses::pay_for_response;

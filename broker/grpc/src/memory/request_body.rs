@@ -17,7 +17,7 @@ use http_body::{Body as HttpBody, Frame};
 use mainstay_node::connection::PeerInfo;
 use mainstay_node::memory::{Account, Basis, Held, Purpose, SMALL, UNIT};
 use mainstay_node::peers::clients::MAX_CALL_BYTES;
-use mainstay_port::Reason;
+use mainstay_port::PortRefusal;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
@@ -26,7 +26,7 @@ use tonic::body::Body;
 
 use super::framing::MessageFraming;
 use super::requests::{CALL_BYTES, REFUSED};
-use super::{Payer, RequestKind};
+use super::{Payer, RequestShape};
 use crate::caller::unary_deadline;
 use crate::transport::http2::STREAM_WINDOW;
 
@@ -106,7 +106,7 @@ impl MemoryLimitedBody {
             arrived: Held::default(),
             reserved: SharedReservation::default(),
             refused: Arc::default(),
-            framing: MessageFraming::new(if is_send { RequestKind::Send } else { RequestKind::Other }),
+            framing: MessageFraming::new(if is_send { RequestShape::Send } else { RequestShape::Other }),
             has_begun: false,
             waiting: None,
             pending_frame: None,
@@ -193,14 +193,14 @@ impl MemoryLimitedBody {
         Some(UnreadReservation { _memory: reservation, _connection_window: connection_window })
     }
 
-    fn report(&self, reason: Reason) {
+    fn report(&self, reason: PortRefusal) {
         if let Some(peer) = &self.peer {
             peer.visitor.report(reason);
         }
     }
 
     fn refuse_without_memory(&self) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        self.report(Reason::NoMemory);
+        self.report(PortRefusal::NoMemory);
         self.refused.store(self.kind != CallKind::Stream, Ordering::Relaxed);
         Poll::Ready(Some(Err(Status::resource_exhausted(REFUSED))))
     }
@@ -214,7 +214,7 @@ impl MemoryLimitedBody {
         let deadline_timer =
             self.deadline_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
         ready!(deadline_timer.as_mut().poll(context));
-        self.report(Reason::SlowRequest);
+        self.report(PortRefusal::SlowRequest);
         self.arrived = Held::default();
         self.reserved.lock().take();
         Poll::Ready(Some(Err(Status::deadline_exceeded("the request did not arrive in time"))))

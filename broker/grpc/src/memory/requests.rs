@@ -12,7 +12,7 @@ use std::time::Instant;
 use http::{Request, Response};
 use mainstay_node::connection::PeerInfo;
 use mainstay_node::memory::{Account, Basis, Held, Purpose, Share};
-use mainstay_port::Reason;
+use mainstay_port::PortRefusal;
 use mainstay_proto::rocketmq::{Code, SendMessageResponse, Status as WireStatus};
 use tonic::Status;
 use tonic::body::Body;
@@ -20,7 +20,7 @@ use tower::Service;
 
 use super::request_body::{CallKind, MemoryLimitedBody};
 use super::responses::{keep_until_read, pay_for_response};
-use super::{DecodedSize, RequestKind};
+use super::{DecodedSize, RequestShape};
 use crate::caller::ReceivedAt;
 use crate::transport::unary;
 
@@ -32,7 +32,7 @@ pub(super) const REFUSED: &str =
     "the broker's memory for requests is in use; nothing was done, try again later";
 
 /// Reserves the memory of a unary call whose message has arrived, without waiting.
-pub(crate) fn try_reserve_call(account: &Account, kind: RequestKind, message: &[u8]) -> Option<Held> {
+pub(crate) fn try_reserve_call(account: &Account, kind: RequestShape, message: &[u8]) -> Option<Held> {
     let bytes = message.len() + DecodedSize::of(kind, message);
     let fits = bytes <= account.limit(Purpose::LargeCall);
     fits.then(|| account.try_reserve(Purpose::of_call(bytes), Basis::Arrived, CALL_BYTES + bytes))?
@@ -94,9 +94,9 @@ where
             match (peer, own_refusal) {
                 // Until the broker knows its users, the stranger may be one of them.
                 (Some(peer), Some(rejection)) if rejection.code() != Code::TooManyRequests => {
-                    peer.visitor.turn_away(Reason::NoMemory);
+                    peer.visitor.turn_away(PortRefusal::NoMemory);
                 }
-                (Some(peer), _) => peer.visitor.report(Reason::NoMemory),
+                (Some(peer), _) => peer.visitor.report(PortRefusal::NoMemory),
                 (None, _) => {}
             }
             return Box::pin(async { Ok(Status::resource_exhausted(REFUSED).into_http()) });

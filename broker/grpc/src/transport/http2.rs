@@ -48,7 +48,7 @@ pub(crate) const DEAD_CONNECTION_TIMEOUT: Duration =
     Duration::from_secs(KEEPALIVE.as_secs() + 2 * KEEPALIVE_TIMEOUT.as_secs());
 
 /// The future answer to a call.
-pub(crate) struct Answer {
+pub(crate) struct PendingResponse {
     pub(crate) response: BoxFuture<'static, Result<Response<Body>, Infallible>>,
     pub(crate) placement: Placement,
 }
@@ -62,12 +62,12 @@ pub(crate) enum Placement {
     OwnTask,
 }
 
-type Call = BoxFuture<'static, ()>;
+type RunningCall = BoxFuture<'static, ()>;
 
 /// The calls that the connection has accepted since they were last polled.
 #[derive(Default)]
 struct Accepted {
-    calls: Vec<Call>,
+    calls: Vec<RunningCall>,
     /// Hyper executes each call right after the service has begun its answer.
     next: Placement,
 }
@@ -91,7 +91,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for CallExecutor {
 /// Serves until the client disconnects, or until its calls have ended after `stop`.
 pub(crate) async fn serve(
     connection: Connection,
-    answer: impl Fn(Request<Incoming>) -> Answer,
+    answer: impl Fn(Request<Incoming>) -> PendingResponse,
     stop: CancellationToken,
 ) {
     let (peer, executor) = (connection.connect_info(), CallExecutor::default());
@@ -99,7 +99,7 @@ pub(crate) async fn serve(
     let service = service_fn(move |mut request: Request<Incoming>| {
         let span = spans::of_call(&request);
         request.extensions_mut().insert(peer.clone());
-        let Answer { response, placement } = answer(request);
+        let PendingResponse { response, placement } = answer(request);
         accepted.lock().next = placement;
         response.instrument(span)
     });
@@ -123,7 +123,7 @@ pub(crate) async fn serve(
 }
 
 /// Polls without tokio's cooperative budget, which would stop after a few calls and so split their batch.
-fn poll_calls(calls: &mut FuturesUnordered<Call>, context: &mut Context<'_>) {
+fn poll_calls(calls: &mut FuturesUnordered<RunningCall>, context: &mut Context<'_>) {
     while let Poll::Ready(Some(())) = pin!(unconstrained(calls.next())).poll(context) {}
 }
 

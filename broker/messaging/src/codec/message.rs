@@ -185,18 +185,18 @@ pub(super) fn encode_copy(copy: &CopyForward, out: &mut BytesMut) {
 }
 
 pub(super) fn decode_copy(input: &mut Reader<'_>) -> Result<CopyForward, DecodeError> {
-    let Origin { first, from, stored_at, places } = copy_origin(input)?;
+    let MessageOrigin { first, from, stored_at, places } = copy_origin(input)?;
     Ok(CopyForward { first, from, stored_at, places, message: decode(input)? })
 }
 
-struct Origin {
+struct MessageOrigin {
     first: RecordId,
     from: RecordId,
     stored_at: Timestamp,
     places: Vec<MessageLocation>,
 }
 
-fn copy_origin(input: &mut Reader<'_>) -> Result<Origin, DecodeError> {
+fn copy_origin(input: &mut Reader<'_>) -> Result<MessageOrigin, DecodeError> {
     let mut record = || Ok(RecordId { index: LogIndex(input.number(PLACE)?), slot: input.number32(PLACE)? });
     let (first, from) = (record()?, record()?);
     let stored_at = Timestamp(input.number("time of publishing")?);
@@ -213,7 +213,7 @@ fn copy_origin(input: &mut Reader<'_>) -> Result<Origin, DecodeError> {
         HALF => Ok(MessageLocation::Half),
         _ => Err(DecodeError::Invalid(PLACE)),
     })?;
-    Ok(Origin { first, from, stored_at, places })
+    Ok(MessageOrigin { first, from, stored_at, places })
 }
 
 pub(super) fn encode_resend(resend: &Resend, out: &mut BytesMut) {

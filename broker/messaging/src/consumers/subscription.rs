@@ -56,7 +56,7 @@ pub struct Candidate {
 
 /// The part of a receive that reads one queue.
 #[derive(Debug, Clone, Copy)]
-enum Stage {
+enum ReceiveStage {
     /// Delivers messages again.
     Due,
     /// Delivers new messages.
@@ -135,8 +135,8 @@ impl Subscription {
         let mut received = Received::default();
         for (queue, stage) in self.stages(selection, queue_order) {
             self.at(queues, queue, context, &mut received, |cursor, receive| match stage {
-                Stage::Due => cursor.deliver_due(receive),
-                Stage::New => cursor.deliver_new(receive),
+                ReceiveStage::Due => cursor.deliver_due(receive),
+                ReceiveStage::New => cursor.deliver_new(receive),
             });
         }
         if queue_order == QueueOrder::RoundRobin
@@ -163,8 +163,8 @@ impl Subscription {
             };
             let room = max - candidates.len();
             let offsets = match stage {
-                Stage::Due => cursor.due_offsets(index, now, room),
-                Stage::New => cursor.new_offsets(index, now, room),
+                ReceiveStage::Due => cursor.due_offsets(index, now, room),
+                ReceiveStage::New => cursor.new_offsets(index, now, room),
             };
             candidates.extend(offsets.into_iter().map(|offset| Candidate {
                 queue: QueueId(queue),
@@ -224,16 +224,19 @@ impl Subscription {
 
     /// The stages of a receive with their queues. With [`QueueOrder::RoundRobin`], messages that are due in any queue
     /// come before new ones.
-    fn stages(&self, selection: &QueueSelection, queue_order: QueueOrder) -> Vec<(u32, Stage)> {
+    fn stages(&self, selection: &QueueSelection, queue_order: QueueOrder) -> Vec<(u32, ReceiveStage)> {
         let mut order = self.order(selection);
         match queue_order {
             QueueOrder::RoundRobin => {
                 let each = |stage| order.iter().map(move |queue| (*queue, stage));
-                each(Stage::Due).chain(each(Stage::New)).collect()
+                each(ReceiveStage::Due).chain(each(ReceiveStage::New)).collect()
             }
             QueueOrder::HighestFirst => {
                 order.sort_unstable_by_key(|queue| std::cmp::Reverse(*queue));
-                order.into_iter().flat_map(|queue| [(queue, Stage::Due), (queue, Stage::New)]).collect()
+                order
+                    .into_iter()
+                    .flat_map(|queue| [(queue, ReceiveStage::Due), (queue, ReceiveStage::New)])
+                    .collect()
             }
         }
     }

@@ -18,14 +18,14 @@ const HAS_MESSAGE_GROUPS: u8 = 1;
 const HAS_AUDIENCES: u8 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Entry {
+struct ChunkEntry {
     index: u32,
     slot: u32,
     millis: u32,
     tag: TagId,
 }
 
-const _: () = assert!(size_of::<Entry>() == ENTRY_LEN);
+const _: () = assert!(size_of::<ChunkEntry>() == ENTRY_LEN);
 
 /// A message whose body is not in the record that added it to the queue. This applies to delayed messages, half
 /// messages, dead letters and copied messages.
@@ -42,7 +42,7 @@ pub(crate) struct Chunk {
     first: u64,
     index: u64,
     millis: u64,
-    entries: Vec<Entry>,
+    entries: Vec<ChunkEntry>,
     /// In ascending order.
     moved: Vec<Moved>,
     /// The lowest batch with a body in `moved`.
@@ -116,13 +116,13 @@ impl Chunk {
         self.entries.push(entry);
     }
 
-    fn entry(&self, message: &Indexed) -> Option<Entry> {
+    fn entry(&self, message: &Indexed) -> Option<ChunkEntry> {
         if self.entries.len() >= CHUNK_ENTRIES {
             return None;
         }
         let index = u32::try_from(message.record.index.0.checked_sub(self.index)?).ok()?;
         let millis = u32::try_from(message.stored_at.0.checked_sub(self.millis)?).ok()?;
-        Some(Entry { index, slot: message.record.slot, millis, tag: message.tag })
+        Some(ChunkEntry { index, slot: message.record.slot, millis, tag: message.tag })
     }
 
     /// The memory, in bytes.
@@ -337,11 +337,11 @@ impl Chunk {
             return Err(DecodeError::Invalid("number of messages"));
         }
         let (raw, _) = input.bytes(count * ENTRY_LEN, "messages")?.as_chunks::<ENTRY_LEN>();
-        let entries: Vec<Entry> = raw.iter().map(entry_of).collect();
+        let entries: Vec<ChunkEntry> = raw.iter().map(entry_of).collect();
         if !entries.is_sorted_by(|a, b| (a.index, a.slot) <= (b.index, b.slot)) {
             return Err(DecodeError::Invalid("order of records"));
         }
-        let reach = |of: fn(&Entry) -> u32| entries.iter().map(of).max().unwrap_or(0);
+        let reach = |of: fn(&ChunkEntry) -> u32| entries.iter().map(of).max().unwrap_or(0);
         if index.checked_add(reach(|entry| entry.index).into()).is_none() {
             return Err(DecodeError::Invalid("first index"));
         }
@@ -416,7 +416,7 @@ fn audiences(input: &mut Reader<'_>, count: usize) -> Result<Vec<(u32, Revision)
     if is_valid { Ok(list) } else { Err(DecodeError::Invalid(FIELD)) }
 }
 
-fn entry_of(raw: &[u8; ENTRY_LEN]) -> Entry {
+fn entry_of(raw: &[u8; ENTRY_LEN]) -> ChunkEntry {
     let field = |at: usize| u32::from_le_bytes([raw[at], raw[at + 1], raw[at + 2], raw[at + 3]]);
-    Entry { index: field(0), slot: field(4), millis: field(8), tag: TagId::from_raw(field(12)) }
+    ChunkEntry { index: field(0), slot: field(4), millis: field(8), tag: TagId::from_raw(field(12)) }
 }

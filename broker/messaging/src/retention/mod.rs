@@ -12,7 +12,7 @@ use mainstay_record::{LogIndex, Timestamp};
 
 /// The retention policy. Everything is kept without limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Retention {
+pub struct RetentionPolicy {
     /// The maximum age of messages, in milliseconds.
     pub max_age_ms: Option<u64>,
     /// The target size of the log, in bytes. The log can become larger if its messages are neither consumed nor too
@@ -50,7 +50,7 @@ impl RetainedSegment {
 /// The result stays the same until the segments are deleted. Another trim is only needed if [`crate::State::trims`]
 /// returns true.
 pub fn trim_point(
-    policy: &Retention,
+    policy: &RetentionPolicy,
     segments: &[RetainedSegment],
     unconsumed_from: Option<LogIndex>,
     now: Timestamp,
@@ -94,12 +94,12 @@ mod tests {
         (0..count).map(segment).collect()
     }
 
-    const fn by_age(max_age_ms: u64) -> Retention {
-        Retention { max_age_ms: Some(max_age_ms), max_bytes: None }
+    const fn by_age(max_age_ms: u64) -> RetentionPolicy {
+        RetentionPolicy { max_age_ms: Some(max_age_ms), max_bytes: None }
     }
 
-    const fn by_size(max_bytes: u64) -> Retention {
-        Retention { max_age_ms: None, max_bytes: Some(max_bytes) }
+    const fn by_size(max_bytes: u64) -> RetentionPolicy {
+        RetentionPolicy { max_age_ms: None, max_bytes: Some(max_bytes) }
     }
 
     #[test]
@@ -141,14 +141,14 @@ mod tests {
     #[test]
     fn nothing_is_deleted_without_limits_or_segments() {
         let now = Timestamp(1000 * HOUR);
-        assert_eq!(trim_point(&Retention::default(), &segments(9), None, now), None);
+        assert_eq!(trim_point(&RetentionPolicy::default(), &segments(9), None, now), None);
         assert_eq!(trim_point(&by_age(0), &[], None, now), None);
         assert_eq!(trim_point(&by_size(0), &segments(1), None, now), None);
     }
 
     #[derive(Debug, Clone)]
     struct Case {
-        policy: Retention,
+        policy: RetentionPolicy,
         segments: Vec<RetainedSegment>,
         unconsumed_from: Option<LogIndex>,
         now: Timestamp,
@@ -171,7 +171,7 @@ mod tests {
             shapes.into_iter().map(segment).collect()
         });
         let policy = (option::of(0..400u64), option::of(0..1000u64))
-            .prop_map(|(max_age_ms, max_bytes)| Retention { max_age_ms, max_bytes });
+            .prop_map(|(max_age_ms, max_bytes)| RetentionPolicy { max_age_ms, max_bytes });
         let from = option::of((0..150u64).prop_map(LogIndex));
         (policy, segments, from, (0..800u64).prop_map(Timestamp)).prop_map(
             |(policy, segments, unconsumed_from, now)| Case { policy, segments, unconsumed_from, now },

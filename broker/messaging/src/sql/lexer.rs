@@ -3,7 +3,7 @@
 use super::error::{SqlError, SqlProblem};
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Token<'a> {
+pub(super) enum SqlToken<'a> {
     Word(&'a str),
     /// The text between the quotes. Quotes inside are still doubled.
     Text(&'a str),
@@ -58,23 +58,23 @@ impl<'a> Lexer<'a> {
         Self { text, at: 0 }
     }
 
-    /// The next token and its position in bytes. Returns [`Token::End`] after the last one.
-    pub(super) fn next(&mut self) -> Result<(usize, Token<'a>), SqlError> {
+    /// The next token and its position in bytes. Returns [`SqlToken::End`] after the last one.
+    pub(super) fn next(&mut self) -> Result<(usize, SqlToken<'a>), SqlError> {
         self.skip_blank()?;
         let at = self.at;
         let rest = &self.text[at..];
-        let Some(first) = rest.chars().next() else { return Ok((at, Token::End)) };
+        let Some(first) = rest.chars().next() else { return Ok((at, SqlToken::End)) };
         let (token, length) = if first == '\'' {
             self.quoted(rest)?
         } else if is_word_start(first) {
             let length = rest.find(|c| !is_word_part(c)).unwrap_or(rest.len());
-            (Token::Word(&rest[..length]), length)
+            (SqlToken::Word(&rest[..length]), length)
         } else if first.is_ascii_digit() || first == '.' {
             self.number(rest)?
         } else {
             let symbol = SYMBOLS.iter().find(|(text, _)| rest.starts_with(text));
             let (text, symbol) = symbol.ok_or_else(|| self.error(at, unexpected(first)))?;
-            (Token::Symbol(*symbol), text.len())
+            (SqlToken::Symbol(*symbol), text.len())
         };
         self.at = at + length;
         Ok((at, token))
@@ -103,19 +103,19 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn quoted(&self, rest: &'a str) -> Result<(Token<'a>, usize), SqlError> {
+    fn quoted(&self, rest: &'a str) -> Result<(SqlToken<'a>, usize), SqlError> {
         let mut end = 1;
         while let Some(quote) = rest[end..].find('\'') {
             end += quote + 1;
             if !rest[end..].starts_with('\'') {
-                return Ok((Token::Text(&rest[1..end - 1]), end));
+                return Ok((SqlToken::Text(&rest[1..end - 1]), end));
             }
             end += 1;
         }
         Err(self.error(self.at, SqlProblem::Unterminated("the text")))
     }
 
-    fn number(&self, rest: &'a str) -> Result<(Token<'a>, usize), SqlError> {
+    fn number(&self, rest: &'a str) -> Result<(SqlToken<'a>, usize), SqlError> {
         let problem = |problem| self.error(self.at, problem);
         let whole = digits(rest);
         let fraction = rest[whole..].strip_prefix('.').map_or(0, |rest| 1 + digits(rest));
@@ -132,13 +132,13 @@ impl<'a> Lexer<'a> {
         }
         if length > whole {
             let decimal = image.parse::<f64>().ok().filter(|decimal| decimal.is_finite());
-            return Ok((Token::Float(decimal.ok_or_else(|| problem(SqlProblem::NumberOutOfRange))?), end));
+            return Ok((SqlToken::Float(decimal.ok_or_else(|| problem(SqlProblem::NumberOutOfRange))?), end));
         }
         if whole > 1 && image.starts_with('0') {
             return Err(problem(SqlProblem::LeadingZero));
         }
         let number = image.parse().ok().filter(|number| *number <= MAX_INTEGER);
-        Ok((Token::Integer(number.ok_or_else(|| problem(SqlProblem::NumberOutOfRange))?), end))
+        Ok((SqlToken::Integer(number.ok_or_else(|| problem(SqlProblem::NumberOutOfRange))?), end))
     }
 }
 

@@ -49,11 +49,11 @@ pub trait Properties {
 
 /// A parsed expression.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Expression {
+pub struct SqlExpression {
     condition: Node,
 }
 
-impl Expression {
+impl SqlExpression {
     /// # Errors
     /// When the text is not a condition, or exceeds a limit. The error contains the position and what was expected.
     pub fn parse(text: &str) -> Result<Self, SqlError> {

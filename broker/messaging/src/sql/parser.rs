@@ -4,7 +4,7 @@
 //! depth is limited, so hostile input cannot overflow the stack.
 
 use super::error::{SqlError, SqlProblem};
-use super::lexer::{Lexer, Symbol, Token};
+use super::lexer::{Lexer, SqlToken, Symbol};
 use super::number::Number;
 use super::tree::{Comparison, Node, ValueKind};
 use super::{MAX_DEPTH, MAX_EXPRESSION_BYTES};
@@ -37,7 +37,7 @@ pub(super) fn parse(text: &str) -> Result<Node, SqlError> {
     let condition = parser.disjunction(at)?;
     let condition = parser.condition(condition, at)?;
     match parser.token {
-        Token::End => Ok(condition),
+        SqlToken::End => Ok(condition),
         _ => Err(parser.unexpected("AND, OR or the end of the expression")),
     }
 }
@@ -46,21 +46,21 @@ pub(super) struct Parser<'a> {
     lexer: Lexer<'a>,
     /// The position of the current token.
     pub(super) at: usize,
-    token: Token<'a>,
+    token: SqlToken<'a>,
     depth: usize,
 }
 
 pub(super) type Parsed<T = Node> = Result<T, SqlError>;
 
 impl<'a> Parser<'a> {
-    fn advance(&mut self) -> Parsed<Token<'a>> {
+    fn advance(&mut self) -> Parsed<SqlToken<'a>> {
         let (at, token) = self.lexer.next()?;
         self.at = at;
         Ok(std::mem::replace(&mut self.token, token))
     }
 
     fn is_word(&self, wanted: &str) -> bool {
-        matches!(self.token, Token::Word(word) if word.eq_ignore_ascii_case(wanted))
+        matches!(self.token, SqlToken::Word(word) if word.eq_ignore_ascii_case(wanted))
     }
 
     pub(super) fn take_word(&mut self, wanted: &str) -> Parsed<bool> {
@@ -72,7 +72,7 @@ impl<'a> Parser<'a> {
     }
 
     pub(super) fn take_symbol(&mut self, wanted: Symbol) -> Parsed<bool> {
-        let there = self.token == Token::Symbol(wanted);
+        let there = self.token == SqlToken::Symbol(wanted);
         if there {
             self.advance()?;
         }
@@ -85,12 +85,12 @@ impl<'a> Parser<'a> {
 
     pub(super) fn unexpected(&self, expected: &'static str) -> SqlError {
         let found = match &self.token {
-            Token::Word(word) => format!("'{}'", shortened(word)),
-            Token::Text(text) => format!("the text '{}'", shortened(text)),
-            Token::Integer(number) => format!("the number {number}"),
-            Token::Float(number) => format!("the number {number}"),
-            Token::Symbol(symbol) => format!("'{}'", symbol.as_str()),
-            Token::End => "the end of the expression".to_owned(),
+            SqlToken::Word(word) => format!("'{}'", shortened(word)),
+            SqlToken::Text(text) => format!("the text '{}'", shortened(text)),
+            SqlToken::Integer(number) => format!("the number {number}"),
+            SqlToken::Float(number) => format!("the number {number}"),
+            SqlToken::Symbol(symbol) => format!("'{}'", symbol.as_str()),
+            SqlToken::End => "the end of the expression".to_owned(),
         };
         self.error(self.at, SqlProblem::Unexpected { expected, found })
     }
@@ -165,9 +165,9 @@ impl<'a> Parser<'a> {
         let mut left = self.relation()?;
         loop {
             let by = match self.token {
-                Token::Symbol(Symbol::Equal) => Some(Comparison::Equal),
-                Token::Symbol(Symbol::Unequal) => Some(Comparison::Unequal),
-                Token::Word(word) if word.eq_ignore_ascii_case("IS") => None,
+                SqlToken::Symbol(Symbol::Equal) => Some(Comparison::Equal),
+                SqlToken::Symbol(Symbol::Unequal) => Some(Comparison::Unequal),
+                SqlToken::Word(word) if word.eq_ignore_ascii_case("IS") => None,
                 _ => break,
             };
             self.enter_level()?;
@@ -210,10 +210,10 @@ impl<'a> Parser<'a> {
         let at = self.at;
         let left = self.operand()?;
         let by = match self.token {
-            Token::Symbol(Symbol::Less) => Comparison::Less,
-            Token::Symbol(Symbol::LessOrEqual) => Comparison::LessOrEqual,
-            Token::Symbol(Symbol::Greater) => Comparison::Greater,
-            Token::Symbol(Symbol::GreaterOrEqual) => Comparison::GreaterOrEqual,
+            SqlToken::Symbol(Symbol::Less) => Comparison::Less,
+            SqlToken::Symbol(Symbol::LessOrEqual) => Comparison::LessOrEqual,
+            SqlToken::Symbol(Symbol::Greater) => Comparison::Greater,
+            SqlToken::Symbol(Symbol::GreaterOrEqual) => Comparison::GreaterOrEqual,
             _ => return self.keyword_comparison(left, at),
         };
         self.check_ordered(&left, at)?;
@@ -238,21 +238,21 @@ impl<'a> Parser<'a> {
     }
 
     pub(super) fn text(&mut self, expected: &'static str) -> Parsed<String> {
-        let Token::Text(text) = self.token else { return Err(self.unexpected(expected)) };
+        let SqlToken::Text(text) = self.token else { return Err(self.unexpected(expected)) };
         self.advance()?;
         Ok(text.replace("''", "'"))
     }
 
     fn operand(&mut self) -> Parsed {
         let at = self.at;
-        let negative = self.token == Token::Symbol(Symbol::Minus);
-        if !negative && self.token != Token::Symbol(Symbol::Plus) {
+        let negative = self.token == SqlToken::Symbol(Symbol::Minus);
+        if !negative && self.token != SqlToken::Symbol(Symbol::Plus) {
             return self.primary(false);
         }
         self.enter_level()?;
         self.advance()?;
         let node = match self.token {
-            Token::Symbol(Symbol::Minus | Symbol::Plus) => self.operand()?,
+            SqlToken::Symbol(Symbol::Minus | Symbol::Plus) => self.operand()?,
             _ => self.primary(negative)?,
         };
         self.depth -= 1;
@@ -267,18 +267,18 @@ impl<'a> Parser<'a> {
     /// `negative` is true after a minus. Only then may an integer be 2^63.
     fn primary(&mut self, negative: bool) -> Parsed {
         match self.token {
-            Token::Text(_) => self.text(OPERAND).map(|text| Node::Text(text.into())),
-            Token::Integer(number) => {
+            SqlToken::Text(_) => self.text(OPERAND).map(|text| Node::Text(text.into())),
+            SqlToken::Integer(number) => {
                 let number = self.whole(number, negative)?;
                 self.advance()?;
                 Ok(Node::Number(number))
             }
-            Token::Float(number) => {
+            SqlToken::Float(number) => {
                 self.advance()?;
                 Ok(Node::Number(Number::Float(number)))
             }
-            Token::Symbol(Symbol::Open) => self.parenthesized(),
-            Token::Word(word) => {
+            SqlToken::Symbol(Symbol::Open) => self.parenthesized(),
+            SqlToken::Word(word) => {
                 let node = match RESERVED.iter().find(|reserved| word.eq_ignore_ascii_case(reserved)) {
                     None => Node::Property(word.into()),
                     Some(&"TRUE") => Node::Boolean(true),
@@ -289,7 +289,7 @@ impl<'a> Parser<'a> {
                 self.advance()?;
                 Ok(node)
             }
-            Token::Symbol(_) | Token::End => Err(self.unexpected(OPERAND)),
+            SqlToken::Symbol(_) | SqlToken::End => Err(self.unexpected(OPERAND)),
         }
     }
 

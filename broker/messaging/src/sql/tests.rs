@@ -26,7 +26,7 @@ const MESSAGE: Given<'static> = Given(&[
 ]);
 
 fn matches(text: &str) -> bool {
-    Expression::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")).matches(&MESSAGE)
+    SqlExpression::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")).matches(&MESSAGE)
 }
 
 /// Neither the condition nor its negation is true.
@@ -215,7 +215,7 @@ fn errors_contain_the_position_and_what_was_expected() {
         ("a + 1 = 2", 3, "found '+'"),
         ("a = 'one\ntwo' AND ?", 19, "'?'"),
     ] {
-        let error = Expression::parse(text).expect_err(text);
+        let error = SqlExpression::parse(text).expect_err(text);
         let shown = error.to_string();
         assert_eq!(error.column, column, "{text}: {shown}");
         assert!(shown.contains(words), "{text}: {shown}");
@@ -226,30 +226,31 @@ fn errors_contain_the_position_and_what_was_expected() {
 #[test]
 fn length_and_depth_are_limited() {
     let long = format!("a = '{}'", "x".repeat(MAX_EXPRESSION_BYTES));
-    assert!(matches!(Expression::parse(&long).unwrap_err().problem, SqlProblem::TooLong { .. }));
+    assert!(matches!(SqlExpression::parse(&long).unwrap_err().problem, SqlProblem::TooLong { .. }));
     let nested = |levels: usize, open: &str, close: &str| {
-        Expression::parse(&format!("{}a{}", open.repeat(levels), close.repeat(levels)))
+        SqlExpression::parse(&format!("{}a{}", open.repeat(levels), close.repeat(levels)))
     };
     for (open, close) in [("(", ")"), ("NOT ", ""), ("- ", " "), ("+", ""), ("", " IS NULL"), ("", " = a")] {
         let close = if open == "- " || open == "+" { "" } else { close };
         let suffix = if open == "- " || open == "+" { " = 1" } else { "" };
         let deepest = format!("{}a{}{suffix}", open.repeat(MAX_DEPTH - 1), close.repeat(MAX_DEPTH - 1));
-        assert!(Expression::parse(&deepest).is_ok(), "{open}a{close}");
+        assert!(SqlExpression::parse(&deepest).is_ok(), "{open}a{close}");
         for levels in [MAX_DEPTH + 1, 1600] {
             let error = nested(levels, open, close).unwrap_err();
             assert_eq!(error.problem, SqlProblem::TooDeep { limit: MAX_DEPTH }, "{open}a{close}");
         }
     }
     let wide = vec!["a = 1"; 1000].join(" OR ");
-    assert!(Expression::parse(&wide).is_ok(), "operands on the same level add no depth");
+    assert!(SqlExpression::parse(&wide).is_ok(), "operands on the same level add no depth");
     let mixed = "NOT (- a = 1 AND ".repeat(800);
-    assert_eq!(Expression::parse(&mixed).unwrap_err().problem, SqlProblem::TooDeep { limit: MAX_DEPTH });
+    assert_eq!(SqlExpression::parse(&mixed).unwrap_err().problem, SqlProblem::TooDeep { limit: MAX_DEPTH });
 }
 
 #[test]
 fn an_expression_knows_its_properties() {
     let expression =
-        Expression::parse("NOT (a = 1) AND -b > 2 OR c IN ('x') OR d LIKE 'y' AND (e IS NULL) = f").unwrap();
+        SqlExpression::parse("NOT (a = 1) AND -b > 2 OR c IN ('x') OR d LIKE 'y' AND (e IS NULL) = f")
+            .unwrap();
     for name in ["a", "b", "c", "d", "e", "f"] {
         assert!(expression.names(name), "{name}");
     }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::rights::{Actions, Grant, MAX_GRANTS, Pattern, ResourceKind, Rights};
+use super::rights::{Grant, MAX_GRANTS, Pattern, ResourceKind, Rights, UserActions};
 use super::{ChangeUser, CreateUser, MAX_SECRET_LEN, MAX_USER_LEN, User, UserSecret};
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
 use crate::types::Revision;
@@ -100,7 +100,7 @@ fn rights(input: &mut Reader<'_>, field: &'static str) -> Result<Rights, DecodeE
 fn grant(input: &mut Reader<'_>) -> Result<Grant, DecodeError> {
     const FIELD: &str = "grant";
     let illegal = DecodeError::Invalid(FIELD);
-    let actions = Actions::from_bits(input.byte(FIELD)?).ok_or(illegal.clone())?;
+    let actions = UserActions::from_bits(input.byte(FIELD)?).ok_or(illegal.clone())?;
     let kind = match input.byte(FIELD)? {
         1 => ResourceKind::Topic,
         2 => ResourceKind::Group,

@@ -11,7 +11,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-pub use rights::{Action, Actions, Grant, GrantError, MAX_GRANTS, Pattern, Resource, Rights};
+pub use rights::{Grant, GrantError, MAX_GRANTS, Pattern, Resource, Rights, UserAction, UserActions};
 
 pub(crate) use codec::{decode_change, decode_create, encode_change, encode_create, length, put_user, user};
 

@@ -13,7 +13,7 @@ use crate::types::names::{DERIVED_TOPIC_PREFIXES, GroupName, MAX_GROUP_LEN, MAX_
 pub const MAX_GRANTS: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Action {
+pub enum UserAction {
     /// Publish messages to a topic, recall them, and end their transactions.
     Publish,
     /// Receive from a topic or with a consumer group, and acknowledge.
@@ -22,7 +22,7 @@ pub enum Action {
     Manage,
 }
 
-impl Action {
+impl UserAction {
     pub const ALL: [Self; 3] = [Self::Publish, Self::Subscribe, Self::Manage];
 
     pub const fn as_str(self) -> &'static str {
@@ -44,16 +44,16 @@ impl Action {
 
 /// A set of actions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Actions(u8);
+pub struct UserActions(u8);
 
-impl Actions {
+impl UserActions {
     pub const NONE: Self = Self(0);
 
-    pub const fn with(self, action: Action) -> Self {
+    pub const fn with(self, action: UserAction) -> Self {
         Self(self.0 | action.bit())
     }
 
-    pub const fn contains(self, action: Action) -> bool {
+    pub const fn contains(self, action: UserAction) -> bool {
         self.0 & action.bit() != 0
     }
 
@@ -71,20 +71,21 @@ impl Actions {
 
     /// `None` for unknown bits, or if no bits are set.
     pub(super) fn from_bits(bits: u8) -> Option<Self> {
-        let known = Action::ALL.iter().fold(Self::NONE, |all, action| all.with(*action));
+        let known = UserAction::ALL.iter().fold(Self::NONE, |all, action| all.with(*action));
         (bits != 0 && bits & !known.0 == 0).then_some(Self(bits))
     }
 }
 
-impl FromIterator<Action> for Actions {
-    fn from_iter<I: IntoIterator<Item = Action>>(actions: I) -> Self {
+impl FromIterator<UserAction> for UserActions {
+    fn from_iter<I: IntoIterator<Item = UserAction>>(actions: I) -> Self {
         actions.into_iter().fold(Self::NONE, Self::with)
     }
 }
 
-impl fmt::Display for Actions {
+impl fmt::Display for UserActions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = Action::ALL.iter().filter(|action| self.contains(**action)).map(|action| action.as_str());
+        let names =
+            UserAction::ALL.iter().filter(|action| self.contains(**action)).map(|action| action.as_str());
         f.write_str(&names.collect::<Vec<_>>().join(","))
     }
 }
@@ -201,7 +202,7 @@ impl fmt::Display for Pattern {
 /// Allows actions on the resources that match a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    pub actions: Actions,
+    pub actions: UserActions,
     pub on: Pattern,
 }
 
@@ -235,10 +236,10 @@ impl FromStr for Grant {
             return Err(GrantError::Form(shown(text)));
         };
         let action = |text: &str| {
-            let found = Action::ALL.into_iter().find(|action| action.as_str() == text.trim());
+            let found = UserAction::ALL.into_iter().find(|action| action.as_str() == text.trim());
             found.ok_or_else(|| GrantError::Action(shown(text)))
         };
-        let actions = actions.split(',').map(action).collect::<Result<Actions, _>>()?;
+        let actions = actions.split(',').map(action).collect::<Result<UserActions, _>>()?;
         let on = match kind {
             "topic" => Pattern::topic(name)?,
             "group" => Pattern::group(name)?,
@@ -278,7 +279,7 @@ impl Rights {
     }
 
     /// Whether `action` is allowed on `resource`.
-    pub fn allow(&self, action: Action, resource: Resource<'_>) -> bool {
+    pub fn allow(&self, action: UserAction, resource: Resource<'_>) -> bool {
         let resource = resource.owner();
         match self {
             Self::Admin => true,
@@ -296,7 +297,7 @@ fn shown(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Action::{Manage, Publish, Subscribe};
+    use super::UserAction::{Manage, Publish, Subscribe};
     use super::*;
 
     fn rights(grants: &[&str]) -> Rights {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use mainstay_messaging::sql::{Expression, MAX_EXPRESSION_BYTES, Properties};
+use mainstay_messaging::sql::{MAX_EXPRESSION_BYTES, Properties, SqlExpression};
 use proptest::prelude::*;
 
 /// False, unknown and true are 0, 1 and 2. AND is the minimum, OR the maximum, and NOT the difference from 2.
@@ -287,9 +287,9 @@ proptest! {
     fn expressions_agree_with_the_simple_evaluator(tree in tree(), message in message()) {
         let text = tree.written(0);
         prop_assume!(text.len() <= MAX_EXPRESSION_BYTES);
-        let parsed = Expression::parse(&text);
+        let parsed = SqlExpression::parse(&text);
         prop_assert!(parsed.is_ok(), "{text}: {parsed:?}");
-        let contrary = Expression::parse(&format!("NOT ({text})")).unwrap();
+        let contrary = SqlExpression::parse(&format!("NOT ({text})")).unwrap();
         let truth = tree.truth(&message);
         prop_assert_eq!(parsed.unwrap().matches(&message), truth == 2, "{}", text);
         prop_assert_eq!(contrary.matches(&message), truth == 0, "NOT ({})", text);
@@ -337,7 +337,7 @@ const WORDS: [&str; 36] = [
 
 /// Errors must have a valid position, and expressions must be usable.
 fn check_any(text: &str, message: &Message) -> Result<(), TestCaseError> {
-    match Expression::parse(text) {
+    match SqlExpression::parse(text) {
         Ok(expression) => drop(expression.matches(message)),
         Err(error) => {
             let characters = text.chars().count();

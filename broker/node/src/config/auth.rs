@@ -16,7 +16,7 @@ const MAX_SKEW_UTC: Duration = Duration::from_secs(3600);
 
 /// Settings for clients' credentials.
 #[derive(Debug, Clone)]
-pub struct Auth {
+pub struct AuthConfig {
     /// Has all rights. Other users are stored in the log.
     pub admin: Option<CurrentAdministrator>,
     /// Maximum difference between a client's clock and the broker's.
@@ -32,14 +32,14 @@ pub enum ClientDates {
     Utc,
 }
 
-impl Default for Auth {
+impl Default for AuthConfig {
     fn default() -> Self {
         Self { admin: None, clock_skew: Duration::from_secs(5 * 60), dates: ClientDates::AnyZone }
     }
 }
 
 /// Checks the section. `None` when clients need no credentials.
-pub(super) fn check(file: &file::Auth) -> Result<Option<Auth>, ConfigError> {
+pub(super) fn check(file: &file::AuthSection) -> Result<Option<AuthConfig>, ConfigError> {
     let invalid = |key: &str, problem: String| ConfigError::invalid(format!("auth.{key}"), problem);
     if !file.enabled {
         return Ok(None);
@@ -65,5 +65,5 @@ pub(super) fn check(file: &file::Auth) -> Result<Option<Auth>, ConfigError> {
         Some(secret) => Some(CurrentAdministrator::load(Files { name, secret: secret.clone() })?),
         None => None,
     };
-    Ok(Some(Auth { admin, clock_skew, dates }))
+    Ok(Some(AuthConfig { admin, clock_skew, dates }))
 }

@@ -13,22 +13,22 @@ use super::BrokerGroup;
 use super::ClassicAddresses;
 use super::Config;
 use super::ConsumerGroups;
-use super::Flush;
+use super::FlushConfig;
 use super::InternalCertificate;
 use super::Limits;
 use super::Listen;
 use super::MEMBER_VARIABLE;
-use super::Replication;
+use super::ReplicationConfig;
 use super::ReplicationMode;
-use super::Retention;
-use super::Storage;
+use super::RetentionConfig;
+use super::StorageConfig;
 use super::TlsFiles;
 use super::Tokens;
 use super::Topics;
 use super::auth;
 use super::default_classic_listen;
 use super::file;
-use super::file::File;
+use super::file::UncheckedConfig;
 use crate::memory::MIN_BUDGET;
 use crate::memory::connections_within;
 use crate::memory::default_budget;
@@ -57,7 +57,7 @@ impl ConfigError {
     }
 }
 
-pub(super) fn check(file: File, fallback_member: Option<String>) -> Result<Config, ConfigError> {
+pub(super) fn check(file: UncheckedConfig, fallback_member: Option<String>) -> Result<Config, ConfigError> {
     if file.cluster.trim().is_empty() {
         return Err(ConfigError::invalid("cluster", "must not be empty"));
     }
@@ -109,7 +109,7 @@ pub(super) fn check(file: File, fallback_member: Option<String>) -> Result<Confi
     })
 }
 
-fn groups(mut groups: Vec<file::Group>) -> Result<Vec<BrokerGroup>, ConfigError> {
+fn groups(mut groups: Vec<file::GroupSection>) -> Result<Vec<BrokerGroup>, ConfigError> {
     groups.sort_by_key(|group| group.id);
     if groups.is_empty() {
         return Err(ConfigError::invalid("groups", "must contain at least one group"));
@@ -123,8 +123,8 @@ fn groups(mut groups: Vec<file::Group>) -> Result<Vec<BrokerGroup>, ConfigError>
             return Err(ConfigError::invalid("groups.id", problem));
         }
     }
-    let checked = |group: file::Group| {
-        let file::Group { id, address, external_address, members, .. } = group;
+    let checked = |group: file::GroupSection| {
+        let file::GroupSection { id, address, external_address, members, .. } = group;
         BrokerGroup { id: GroupId(id), address, external_address, members }
     };
     let groups: Vec<_> = groups.into_iter().map(checked).collect();
@@ -157,7 +157,7 @@ pub(crate) fn check_addresses(groups: &[BrokerGroup]) -> Result<(), ConfigError>
     Ok(())
 }
 
-fn replication(file: &file::Replication, members: usize) -> Result<Replication, ConfigError> {
+fn replication(file: &file::ReplicationSection, members: usize) -> Result<ReplicationConfig, ConfigError> {
     let mode = file.mode;
     match mode {
         ReplicationMode::None if members != 1 => {
@@ -199,7 +199,7 @@ fn replication(file: &file::Replication, members: usize) -> Result<Replication, 
         let problem = "must be at least one heartbeat above replication.election_min";
         return Err(ConfigError::invalid("replication.election_max", problem));
     }
-    Ok(Replication {
+    Ok(ReplicationConfig {
         mode,
         min_in_sync,
         ack_timeout,
@@ -210,16 +210,16 @@ fn replication(file: &file::Replication, members: usize) -> Result<Replication, 
     })
 }
 
-fn flush(file: &file::Flush) -> Result<Flush, ConfigError> {
+fn flush(file: &file::FlushSection) -> Result<FlushConfig, ConfigError> {
     for (key, value) in [("flush.timeout", file.timeout.0), ("flush.interval", file.interval.0)] {
         if value.is_zero() {
             return Err(ConfigError::invalid(key, "must be above zero"));
         }
     }
-    Ok(Flush { kind: file.kind, timeout: file.timeout.0, interval: file.interval.0 })
+    Ok(FlushConfig { kind: file.kind, timeout: file.timeout.0, interval: file.interval.0 })
 }
 
-fn storage(file: &file::Storage) -> Result<Storage, ConfigError> {
+fn storage(file: &file::StorageSection) -> Result<StorageConfig, ConfigError> {
     const SMALLEST_SEGMENT: u64 = 1 << 20;
     const LARGEST_SEGMENT: u64 = 1 << 30;
     if !(SMALLEST_SEGMENT..=LARGEST_SEGMENT).contains(&file.segment_bytes.0) {
@@ -228,7 +228,7 @@ fn storage(file: &file::Storage) -> Result<Storage, ConfigError> {
     if file.snapshot_every.0 < SMALLEST_SEGMENT {
         return Err(ConfigError::invalid("storage.snapshot_every", "must be at least 1MiB"));
     }
-    let retention = Retention {
+    let retention = RetentionConfig {
         time: file.retention.time.map(|time| time.0),
         size: file.retention.size.map(|size| size.0),
     };
@@ -239,7 +239,7 @@ fn storage(file: &file::Storage) -> Result<Storage, ConfigError> {
         let problem = "must not be below storage.segment_bytes, because the log is deleted in whole files";
         return Err(ConfigError::invalid("storage.retention.size", problem));
     }
-    Ok(Storage {
+    Ok(StorageConfig {
         segment_bytes: file.segment_bytes.0,
         cache_bytes: file.cache_bytes.0,
         snapshot_every: file.snapshot_every.0,
@@ -247,7 +247,7 @@ fn storage(file: &file::Storage) -> Result<Storage, ConfigError> {
     })
 }
 
-fn listen(file: &file::Listen) -> Result<Listen, ConfigError> {
+fn listen(file: &file::ListenSection) -> Result<Listen, ConfigError> {
     let parse = |key: &str, text: &str| {
         text.parse::<SocketAddr>()
             .map_err(|_| ConfigError::invalid(key, format!("'{text}' is not an IP address and port")))
@@ -266,7 +266,7 @@ fn listen(file: &file::Listen) -> Result<Listen, ConfigError> {
     })
 }
 
-fn topics(file: &file::Topics, groups: u32) -> Result<Topics, ConfigError> {
+fn topics(file: &file::TopicsSection, groups: u32) -> Result<Topics, ConfigError> {
     if file.queues < groups {
         let problem = format!("must be at least the number of groups, {groups}");
         return Err(ConfigError::invalid("topics.queues", problem));
@@ -274,16 +274,16 @@ fn topics(file: &file::Topics, groups: u32) -> Result<Topics, ConfigError> {
     Ok(Topics { auto_create: file.auto_create, queues: file.queues })
 }
 
-fn consumer_groups(file: &file::ConsumerGroups) -> Result<ConsumerGroups, ConfigError> {
+fn consumer_groups(file: &file::ConsumerGroupsSection) -> Result<ConsumerGroups, ConfigError> {
     if file.max_attempts == 0 {
         return Err(ConfigError::invalid("consumer_groups.max_attempts", "must be at least 1"));
     }
-    let file::ConsumerGroups { auto_create, start, max_attempts, delete_unused_after } = *file;
+    let file::ConsumerGroupsSection { auto_create, start, max_attempts, delete_unused_after } = *file;
     let delete_unused_after = Some(delete_unused_after.0).filter(|after| !after.is_zero());
     Ok(ConsumerGroups { auto_create, start, max_attempts, delete_unused_after })
 }
 
-fn limits(file: &file::Limits) -> Result<Limits, ConfigError> {
+fn limits(file: &file::LimitsSection) -> Result<Limits, ConfigError> {
     const LONGEST_DELAY: Duration = Duration::from_secs(366 * 24 * 3600);
     if file.max_delay.0.is_zero() || file.max_delay.0 > LONGEST_DELAY {
         return Err(ConfigError::invalid("limits.max_delay", "must be above zero and at most 8784h"));
@@ -293,11 +293,11 @@ fn limits(file: &file::Limits) -> Result<Limits, ConfigError> {
         return Err(ConfigError::invalid("limits.memory", "must be at least 64MiB"));
     }
     let state_memory = state_limit(file.memory.map(|memory| memory.0));
-    let ports = mainstay_port::Limits::of(connections_within(memory));
+    let ports = mainstay_port::ConnectionLimits::of(connections_within(memory));
     Ok(Limits { max_delay: file.max_delay.0, memory, state_memory, ports })
 }
 
-fn secret(file: &file::Internal, internal: SocketAddr) -> Result<Option<Tokens>, ConfigError> {
+fn secret(file: &file::InternalSection, internal: SocketAddr) -> Result<Option<Tokens>, ConfigError> {
     match &file.secret_file {
         Some(path) => Tokens::load(path).map(Some),
         None if file.tls_dir.is_some() || internal.ip().is_loopback() => Ok(None),

@@ -29,7 +29,7 @@ pub struct ClassicAddresses {
 }
 
 impl ClassicAddresses {
-    pub(super) fn check(groups: &[file::Group]) -> Result<Self, ConfigError> {
+    pub(super) fn check(groups: &[file::GroupSection]) -> Result<Self, ConfigError> {
         let mut by_group = BTreeMap::new();
         for group in groups {
             let Some(address) = &group.classic_address else { continue };

@@ -7,15 +7,15 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::DeliveryStart;
-use super::FlushType;
-use super::Member;
+use super::FlushMode;
+use super::MemberConfig;
 use super::ReplicationMode;
 use super::units::HumanBytes;
 use super::units::HumanDuration;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct File {
+pub(super) struct UncheckedConfig {
     /// Name of the cluster. Brokers refuse connections from other clusters.
     pub(super) cluster: String,
     /// This broker's group.
@@ -24,33 +24,33 @@ pub(super) struct File {
     pub(super) member: Option<String>,
     /// The broker's data directory.
     pub(super) data: PathBuf,
-    pub(super) replication: Replication,
+    pub(super) replication: ReplicationSection,
     #[serde(default)]
-    pub(super) flush: Flush,
+    pub(super) flush: FlushSection,
     #[serde(default)]
-    pub(super) storage: Storage,
+    pub(super) storage: StorageSection,
     #[serde(default)]
-    pub(super) listen: Listen,
+    pub(super) listen: ListenSection,
     #[serde(default)]
-    pub(super) topics: Topics,
+    pub(super) topics: TopicsSection,
     #[serde(default)]
-    pub(super) consumer_groups: ConsumerGroups,
+    pub(super) consumer_groups: ConsumerGroupsSection,
     #[serde(default)]
-    pub(super) limits: Limits,
+    pub(super) limits: LimitsSection,
     #[serde(default)]
-    pub(super) internal: Internal,
+    pub(super) internal: InternalSection,
     #[serde(default)]
-    pub(super) auth: Auth,
-    pub(super) tls: Option<Tls>,
+    pub(super) auth: AuthSection,
+    pub(super) tls: Option<TlsSection>,
     /// Every broker group of the cluster.
-    pub(super) groups: Vec<Group>,
+    pub(super) groups: Vec<GroupSection>,
     /// The number of broker groups that the cluster was created with, if others were added later. It must never change.
     pub(super) initial_groups: Option<u32>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Replication {
+pub(super) struct ReplicationSection {
     pub(super) mode: ReplicationMode,
     /// Replicas that must hold a message before it is acknowledged; `sync` only, default majority.
     pub(super) min_in_sync: Option<u32>,
@@ -71,60 +71,60 @@ pub(super) struct Replication {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Flush {
+pub(super) struct FlushSection {
     /// `sync`: a replica acknowledges a message after fdatasync. `async`: it acknowledges the message after writing it,
     /// and flushes every `interval`.
     #[serde(rename = "type")]
-    pub(super) kind: FlushType,
+    pub(super) kind: FlushMode,
     /// How long a send waits for the disk.
     pub(super) timeout: HumanDuration,
     /// `async` only.
     pub(super) interval: HumanDuration,
 }
 
-impl Default for Flush {
+impl Default for FlushSection {
     fn default() -> Self {
-        Self { kind: FlushType::Sync, timeout: seconds::<5>(), interval: millis::<200>() }
+        Self { kind: FlushMode::Sync, timeout: seconds::<5>(), interval: millis::<200>() }
     }
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Storage {
+pub(super) struct StorageSection {
     /// Size of one log file.
     pub(super) segment_bytes: HumanBytes,
     /// How much of the log's end is cached in memory.
     pub(super) cache_bytes: HumanBytes,
     /// Size of the log between two snapshots. A restart replays the log after the newest snapshot.
     pub(super) snapshot_every: HumanBytes,
-    pub(super) retention: Retention,
+    pub(super) retention: RetentionSection,
 }
 
 /// Without limits, everything is kept. The log is deleted in whole files, so that slightly more is kept than
 /// configured.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Retention {
+pub(super) struct RetentionSection {
     /// Messages older than this are deleted, consumed or not.
     pub(super) time: Option<HumanDuration>,
     /// Above this size of the log, the oldest messages are deleted after all consumer groups have consumed them.
     pub(super) size: Option<HumanBytes>,
 }
 
-impl Default for Storage {
+impl Default for StorageSection {
     fn default() -> Self {
         Self {
             segment_bytes: HumanBytes(64 << 20),
             cache_bytes: HumanBytes(16 << 20),
             snapshot_every: HumanBytes(256 << 20),
-            retention: Retention::default(),
+            retention: RetentionSection::default(),
         }
     }
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Listen {
+pub(super) struct ListenSection {
     /// Clients: gRPC with TLS or plaintext, detected by the first byte.
     pub(super) client: String,
     /// Classic clients, or `off`. The default is port 9876 if `client` has its default port.
@@ -137,7 +137,7 @@ pub(super) struct Listen {
     pub(super) http: String,
 }
 
-impl Default for Listen {
+impl Default for ListenSection {
     fn default() -> Self {
         Self {
             client: "0.0.0.0:8081".to_owned(),
@@ -151,14 +151,14 @@ impl Default for Listen {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Topics {
+pub(super) struct TopicsSection {
     /// Creates a topic when a client first uses it.
     pub(super) auto_create: bool,
     /// Number of queues of an automatically created topic, over all broker groups.
     pub(super) queues: u32,
 }
 
-impl Default for Topics {
+impl Default for TopicsSection {
     fn default() -> Self {
         Self { auto_create: false, queues: 8 }
     }
@@ -166,7 +166,7 @@ impl Default for Topics {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct ConsumerGroups {
+pub(super) struct ConsumerGroupsSection {
     /// Creates a consumer group when a client first uses it.
     pub(super) auto_create: bool,
     /// Where an automatically created consumer group starts.
@@ -177,7 +177,7 @@ pub(super) struct ConsumerGroups {
     pub(super) delete_unused_after: HumanDuration,
 }
 
-impl Default for ConsumerGroups {
+impl Default for ConsumerGroupsSection {
     fn default() -> Self {
         let delete_unused_after = HumanDuration(super::DELETE_UNUSED_AFTER);
         Self { auto_create: true, start: DeliveryStart::Earliest, max_attempts: 17, delete_unused_after }
@@ -186,7 +186,7 @@ impl Default for ConsumerGroups {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Limits {
+pub(super) struct LimitsSection {
     /// Longest delay of a delayed message.
     pub(super) max_delay: HumanDuration,
     /// Memory budget for requests, answers and replication. The process needs about twice as much in total. The default
@@ -194,7 +194,7 @@ pub(super) struct Limits {
     pub(super) memory: Option<HumanBytes>,
 }
 
-impl Default for Limits {
+impl Default for LimitsSection {
     fn default() -> Self {
         Self { max_delay: HumanDuration(super::DEFAULT_MAX_DELAY), memory: None }
     }
@@ -202,7 +202,7 @@ impl Default for Limits {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Internal {
+pub(super) struct InternalSection {
     /// Folder with `tls.crt`, `tls.key` and `ca.crt`, for mutual TLS.
     pub(super) tls_dir: Option<PathBuf>,
     /// File with the token for callers without a certificate.
@@ -211,7 +211,7 @@ pub(super) struct Internal {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Auth {
+pub(super) struct AuthSection {
     /// Requires credentials from clients.
     pub(super) enabled: bool,
     /// Access key of the administrator.
@@ -226,7 +226,7 @@ pub(super) struct Auth {
     pub(super) local_time: bool,
 }
 
-impl Default for Auth {
+impl Default for AuthSection {
     fn default() -> Self {
         Self {
             enabled: false,
@@ -241,7 +241,7 @@ impl Default for Auth {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Tls {
+pub(super) struct TlsSection {
     /// PEM file with the certificate chain of the client port.
     pub(super) cert_file: PathBuf,
     /// PEM file with its private key.
@@ -250,7 +250,7 @@ pub(super) struct Tls {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Group {
+pub(super) struct GroupSection {
     pub(super) id: u32,
     /// Host and port that clients get in routes.
     pub(super) address: String,
@@ -259,7 +259,7 @@ pub(super) struct Group {
     /// The same for clients of `listen.external`.
     pub(super) external_address: Option<String>,
     /// The replicas, each with its name and the address of its internal port.
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<MemberConfig>,
 }
 
 fn seconds<const N: u64>() -> HumanDuration {

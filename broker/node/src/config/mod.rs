@@ -27,7 +27,7 @@ use crate::memory::default_budget;
 use crate::memory::state_limit;
 
 pub use administrator::{Administrator, CurrentAdministrator};
-pub use auth::{Auth, ClientDates};
+pub use auth::{AuthConfig, ClientDates};
 pub use certificate::InternalCertificate;
 pub use check::ConfigError;
 pub(crate) use check::check_addresses;
@@ -50,9 +50,9 @@ pub struct Config {
     /// This broker's name. If it is not among the members of its group, the broker waits until it is added.
     pub member: String,
     pub data: PathBuf,
-    pub replication: Replication,
-    pub flush: Flush,
-    pub storage: Storage,
+    pub replication: ReplicationConfig,
+    pub flush: FlushConfig,
+    pub storage: StorageConfig,
     pub listen: Listen,
     pub topics: Topics,
     pub consumer_groups: ConsumerGroups,
@@ -62,7 +62,7 @@ pub struct Config {
     pub certificate: Option<InternalCertificate>,
     pub tls: Option<TlsFiles>,
     /// `None` when clients need no credentials.
-    pub auth: Option<Auth>,
+    pub auth: Option<AuthConfig>,
     /// Every broker group of the cluster, sorted by id, without gaps from 0. The members are those that form the group.
     pub groups: Vec<BrokerGroup>,
     /// See [`Self::initial_groups`]. `None` if the cluster has no other groups.
@@ -94,7 +94,7 @@ impl std::fmt::Display for ReplicationMode {
 }
 
 #[derive(Debug, Clone)]
-pub struct Replication {
+pub struct ReplicationConfig {
     pub mode: ReplicationMode,
     /// `Some` in mode `Sync` only.
     pub min_in_sync: Option<u32>,
@@ -107,30 +107,30 @@ pub struct Replication {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum FlushType {
+pub enum FlushMode {
     Sync,
     Async,
 }
 
 #[derive(Debug, Clone)]
-pub struct Flush {
-    pub kind: FlushType,
+pub struct FlushConfig {
+    pub kind: FlushMode,
     pub timeout: Duration,
     pub interval: Duration,
 }
 
 #[derive(Debug, Clone)]
-pub struct Storage {
+pub struct StorageConfig {
     pub segment_bytes: u64,
     pub cache_bytes: u64,
     /// Bytes of log between two snapshots.
     pub snapshot_every: u64,
-    pub retention: Retention,
+    pub retention: RetentionConfig,
 }
 
 /// How much of the log is kept. Without limits, everything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Retention {
+pub struct RetentionConfig {
     /// Messages older than this are deleted, consumed or not.
     pub time: Option<Duration>,
     /// Above this size of the log in bytes, the oldest messages are deleted after all consumer groups have consumed
@@ -181,7 +181,7 @@ pub struct Limits {
     /// Memory for the state, in bytes. It follows from the budget and the memory that the process may use.
     pub state_memory: u64,
     /// What no port exceeds. It follows from the budget.
-    pub ports: mainstay_port::Limits,
+    pub ports: mainstay_port::ConnectionLimits,
 }
 
 #[derive(Debug, Clone)]
@@ -197,12 +197,12 @@ pub struct BrokerGroup {
     pub address: String,
     /// The same for clients of the external port.
     pub external_address: Option<String>,
-    pub members: Vec<Member>,
+    pub members: Vec<MemberConfig>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Member {
+pub struct MemberConfig {
     pub name: String,
     /// Host and port of the internal port.
     pub address: String,
@@ -229,7 +229,7 @@ impl Config {
             group: GroupId::METADATA,
             member: member.clone(),
             data,
-            replication: Replication {
+            replication: ReplicationConfig {
                 mode: ReplicationMode::None,
                 min_in_sync: None,
                 ack_timeout: Duration::from_secs(3),
@@ -238,16 +238,16 @@ impl Config {
                 election_min: Duration::from_secs(1),
                 election_max: Duration::from_millis(1600),
             },
-            flush: Flush {
-                kind: FlushType::Sync,
+            flush: FlushConfig {
+                kind: FlushMode::Sync,
                 timeout: Duration::from_secs(5),
                 interval: Duration::from_millis(200),
             },
-            storage: Storage {
+            storage: StorageConfig {
                 segment_bytes: 64 << 20,
                 cache_bytes: 16 << 20,
                 snapshot_every: 256 << 20,
-                retention: Retention::default(),
+                retention: RetentionConfig::default(),
             },
             topics: Topics { auto_create: true, queues: 8 },
             consumer_groups: ConsumerGroups {
@@ -260,7 +260,7 @@ impl Config {
                 max_delay: DEFAULT_MAX_DELAY,
                 memory: default_budget(),
                 state_memory: state_limit(None),
-                ports: mainstay_port::Limits::of(connections_within(default_budget())),
+                ports: mainstay_port::ConnectionLimits::of(connections_within(default_budget())),
             },
             secret: None,
             certificate: None,
@@ -270,7 +270,7 @@ impl Config {
                 id: GroupId::METADATA,
                 address: listen.client.to_string(),
                 external_address: None,
-                members: vec![Member { name: member, address: listen.internal.to_string() }],
+                members: vec![MemberConfig { name: member, address: listen.internal.to_string() }],
             }],
             initial_groups: None,
             classic_addresses: ClassicAddresses::default(),

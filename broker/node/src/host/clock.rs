@@ -26,7 +26,7 @@ use rustix::time::clock_gettime;
 
 /// Monotonic time since the broker started. Clones show the same time.
 #[derive(Debug, Clone)]
-pub struct Clock {
+pub struct BrokerClock {
     origin: Instant,
     suspended: Arc<Suspended>,
 }
@@ -39,7 +39,7 @@ struct Suspended {
     total: AtomicU64,
 }
 
-impl Clock {
+impl BrokerClock {
     pub fn start() -> Self {
         Self { origin: Instant::now(), suspended: Arc::new(Suspended::since(boottime_ahead())) }
     }
@@ -54,7 +54,7 @@ impl Clock {
     }
 }
 
-impl mainstay_replica::Clock for Clock {
+impl mainstay_replica::Clock for BrokerClock {
     fn instant(&self) -> Instant {
         Instant::now()
     }
@@ -79,12 +79,12 @@ impl mainstay_replica::Clock for Clock {
 /// two readings, so a wrong wall clock has no other effect here than it has in the replica.
 #[derive(Debug)]
 pub(super) struct TimeOfDay {
-    clock: Clock,
+    clock: BrokerClock,
     reading: Mutex<(Moment, Timestamp)>,
 }
 
 impl TimeOfDay {
-    pub(super) fn new(clock: Clock) -> Self {
+    pub(super) fn new(clock: BrokerClock) -> Self {
         let reading = Mutex::new((clock.now(), mainstay_replica::Clock::wall(&clock)));
         Self { clock, reading }
     }
@@ -144,12 +144,12 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A clock that started after the machine had been suspended for `ahead`.
-    fn clock(ahead: Duration) -> Clock {
-        Clock { origin: Instant::now(), suspended: Arc::new(Suspended::since(ahead)) }
+    fn clock(ahead: Duration) -> BrokerClock {
+        BrokerClock { origin: Instant::now(), suspended: Arc::new(Suspended::since(ahead)) }
     }
 
-    /// [`Clock::moment`] while `CLOCK_BOOTTIME` is ahead by `ahead`.
-    fn moment(clock: &Clock, at: Instant, ahead: Duration) -> Moment {
+    /// [`BrokerClock::moment`] while `CLOCK_BOOTTIME` is ahead by `ahead`.
+    fn moment(clock: &BrokerClock, at: Instant, ahead: Duration) -> Moment {
         Moment(at.saturating_duration_since(clock.origin) + clock.suspended.update(ahead))
     }
 
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn the_real_clocks_are_consistent() {
-        let clock = Clock::start();
+        let clock = BrokerClock::start();
         let (first, instant) = (clock.now(), Instant::now());
         std::thread::sleep(Duration::from_millis(20));
         let second = clock.now();

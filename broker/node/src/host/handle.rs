@@ -18,7 +18,7 @@ use mainstay_messaging::Receive;
 use mainstay_messaging::State;
 use mainstay_messaging::TopicName;
 use mainstay_messaging::classic::TopicQueue;
-use mainstay_messaging::sql::Expression;
+use mainstay_messaging::sql::SqlExpression;
 use mainstay_record::LogIndex;
 use mainstay_record::RecordId;
 use mainstay_record::Timestamp;
@@ -48,7 +48,7 @@ use tracing::Instrument;
 
 use super::batches::BatchReader;
 use super::batches::Batches;
-use super::clock::Clock;
+use super::clock::BrokerClock;
 use super::clock::TimeOfDay;
 use super::pending_poll::PendingPoll;
 use crate::memory::CallShares;
@@ -71,7 +71,7 @@ pub(super) struct Shared {
     pub(super) metadata: Arc<ArcSwap<Metadata>>,
     pub(super) log: Log,
     pub(super) batches: BatchReader,
-    pub(super) clock: Clock,
+    pub(super) clock: BrokerClock,
     pub(super) time_of_day: Arc<TimeOfDay>,
     pub(super) traffic: Arc<Traffic>,
 }
@@ -150,7 +150,7 @@ impl GroupHandle {
     pub async fn receive_where(
         &self,
         receive: Receive,
-        condition: Arc<Expression>,
+        condition: Arc<SqlExpression>,
         deadline: Instant,
     ) -> Result<Vec<Delivery>, ReceiveError> {
         let filter = PropertyFilter::new(condition, receive.max);

@@ -8,11 +8,11 @@ mod open;
 mod pending_poll;
 mod task;
 
-pub use clock::Clock;
+pub use clock::BrokerClock;
 pub use handle::GroupHandle;
 pub use mainstay_record::Role;
 pub use mainstay_replica::{
-    GroupView, Leader, LoadError, MAX_BATCH_RECORD_BYTES, OrderError, ProposeError, ReceiveError, Seen,
+    GroupView, KnownLeader, LoadError, MAX_BATCH_RECORD_BYTES, OrderError, ProposeError, ReceiveError, Seen,
     StartError, Status, StoredMessage,
 };
 pub(crate) use mainstay_replica::{Input, Inputs, SnapshotOffer, TransferError, TransferId, TransferStep};

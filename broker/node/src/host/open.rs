@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mainstay_consensus::Mode;
 use mainstay_consensus::Timing;
-use mainstay_messaging::Retention;
+use mainstay_messaging::RetentionPolicy;
 use mainstay_record::NodeId;
 use mainstay_replica::AckTimeouts;
 use mainstay_replica::Host;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::batches::BatchReader;
-use super::clock::Clock;
+use super::clock::BrokerClock;
 use super::clock::TimeOfDay;
 use super::handle::GroupHandle;
 use super::handle::Shared;
@@ -28,13 +28,13 @@ use super::task::ReplicaConnections;
 use super::task::RuntimeJobs;
 use super::task::run;
 use crate::config::Config;
-use crate::config::FlushType;
+use crate::config::FlushMode;
 use crate::config::ReplicationMode;
 use crate::memory::Budget;
 use crate::metrics::GroupMetrics;
 use crate::peers::AddressBook;
 use crate::peers::ClusterAddresses;
-use crate::peers::Credentials;
+use crate::peers::PeerCredentials;
 use crate::peers::replication::Directory;
 use crate::peers::replication::Outbox;
 use crate::peers::replication::TransferSender;
@@ -57,7 +57,7 @@ pub struct RunningReplica {
 pub fn open(
     config: &Arc<Config>,
     fs: Arc<dyn FileSystem>,
-    clock: Clock,
+    clock: BrokerClock,
     metrics: Arc<GroupMetrics>,
     budget: &Budget,
     runtime: Handle,
@@ -65,7 +65,7 @@ pub fn open(
     let (inputs, queue) = Inputs::new();
     let outbox = Outbox::new(budget.window);
     let (publisher, addresses) = watch::channel(Arc::new(ClusterAddresses::configured(config)));
-    let sender = TransferSender::new(addresses, Credentials::of(config));
+    let sender = TransferSender::new(addresses, PeerCredentials::of(config));
     let directory = Arc::<Directory>::default();
     let traffic = Arc::clone(&metrics.traffic);
     let host = |node: NodeId| {
@@ -113,14 +113,14 @@ fn settings(config: &Config, budget: &Budget) -> Settings {
         },
         ack_timeouts: AckTimeouts { flush: config.flush.timeout, replicas: replication.ack_timeout },
         flush: match config.flush.kind {
-            FlushType::Sync => Flush::Sync,
-            FlushType::Async => Flush::Async { interval: config.flush.interval },
+            FlushMode::Sync => Flush::Sync,
+            FlushMode::Async => Flush::Async { interval: config.flush.interval },
         },
         segment_bytes: storage.segment_bytes,
         cache_bytes: (storage.cache_bytes as usize).min(budget.batches),
         state_limit: config.limits.state_memory,
         snapshot_every: storage.snapshot_every,
-        retention: Retention {
+        retention: RetentionPolicy {
             max_age_ms: storage.retention.time.map(|time| time.as_millis() as u64),
             max_bytes: storage.retention.size,
         },

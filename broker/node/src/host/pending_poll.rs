@@ -12,23 +12,27 @@ use tokio::sync::oneshot;
 
 use super::handle::GroupHandle;
 
-type Answer = Result<Vec<Delivery>, ReceiveError>;
+type PollResult = Result<Vec<Delivery>, ReceiveError>;
 
 pub(super) struct PendingPoll<'a> {
     handle: &'a GroupHandle,
     group: GroupName,
     topic: TopicName,
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<PollResult>,
     answered: bool,
 }
 
 impl<'a> PendingPoll<'a> {
-    pub(super) fn new(handle: &'a GroupHandle, receive: &Receive, answer: oneshot::Receiver<Answer>) -> Self {
+    pub(super) fn new(
+        handle: &'a GroupHandle,
+        receive: &Receive,
+        answer: oneshot::Receiver<PollResult>,
+    ) -> Self {
         let (group, topic) = (receive.group.clone(), receive.topic.clone());
         Self { handle, group, topic, answer, answered: false }
     }
 
-    pub(super) async fn answer(mut self) -> Answer {
+    pub(super) async fn answer(mut self) -> PollResult {
         let answer = (&mut self.answer).await;
         self.answered = true;
         answer.unwrap_or(Err(ReceiveError::Propose(ProposeError::ShuttingDown)))

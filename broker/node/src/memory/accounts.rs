@@ -74,7 +74,7 @@ fn parts(shares: &Shares, eighths: usize) -> Shares {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-enum Owner {
+enum AccountOwner {
     User(String),
     Stranger(IpAddr),
 }
@@ -84,7 +84,7 @@ enum Owner {
 pub struct Accounts {
     clients: Arc<Pool>,
     strangers: Arc<Pool>,
-    by_owner: Mutex<HashMap<Owner, Weak<Account>>>,
+    by_owner: Mutex<HashMap<AccountOwner, Weak<Account>>>,
 }
 
 impl Accounts {
@@ -98,18 +98,18 @@ impl Accounts {
     }
 
     pub fn of_user(&self, name: &str) -> Arc<Account> {
-        self.of(Owner::User(name.to_owned()), &self.clients)
+        self.of(AccountOwner::User(name.to_owned()), &self.clients)
     }
 
     pub fn of_stranger(&self, address: IpAddr) -> Arc<Account> {
-        self.of(Owner::Stranger(address), &self.strangers)
+        self.of(AccountOwner::Stranger(address), &self.strangers)
     }
 
     pub(super) fn share_of_strangers(&self, purpose: Purpose) -> &Share {
         &self.strangers.shares[purpose as usize]
     }
 
-    fn of(&self, owner: Owner, pool: &Arc<Pool>) -> Arc<Account> {
+    fn of(&self, owner: AccountOwner, pool: &Arc<Pool>) -> Arc<Account> {
         let mut by_owner = self.by_owner.lock();
         if let Some(account) = by_owner.get(&owner).and_then(Weak::upgrade) {
             return account;

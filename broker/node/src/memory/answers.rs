@@ -43,18 +43,18 @@ impl AnswerShares {
 #[derive(Debug, Clone)]
 pub struct AnswerShare {
     share: Share,
-    readers: Arc<Mutex<Readers>>,
+    readers: Arc<Mutex<ResponseReaders>>,
 }
 
 #[derive(Debug, Default)]
-struct Readers {
+struct ResponseReaders {
     /// Ordered by when their messages were loaded.
-    by_age: BTreeMap<u64, Reader>,
+    by_age: BTreeMap<u64, ResponseReader>,
     next: u64,
 }
 
 #[derive(Debug)]
-struct Reader {
+struct ResponseReader {
     since: Instant,
     connection: ConnectionHandle,
 }
@@ -63,9 +63,9 @@ struct Reader {
 #[derive(Debug)]
 pub struct AnswerReservation {
     reservation: Reservation,
-    /// Key in [`Readers::by_age`] if the messages go to a client of this broker.
+    /// Key in [`ResponseReaders::by_age`] if the messages go to a client of this broker.
     reader: Option<u64>,
-    readers: Arc<Mutex<Readers>>,
+    readers: Arc<Mutex<ResponseReaders>>,
 }
 
 impl AnswerShare {
@@ -109,7 +109,9 @@ impl AnswerReservation {
         let mut readers = self.readers.lock();
         let number = readers.next;
         readers.next += 1;
-        readers.by_age.insert(number, Reader { since: Instant::now(), connection: connection.clone() });
+        readers
+            .by_age
+            .insert(number, ResponseReader { since: Instant::now(), connection: connection.clone() });
         self.reader = Some(number);
     }
 

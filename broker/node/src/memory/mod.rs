@@ -134,10 +134,10 @@ impl CallShares {
 
 /// Part of the budget. Clones refer to the same part.
 #[derive(Debug, Clone)]
-pub struct Share(Arc<Inner>);
+pub struct Share(Arc<ShareState>);
 
 #[derive(Debug)]
-struct Inner {
+struct ShareState {
     free: Arc<Semaphore>,
     units: u32,
     /// Reservations that had to wait.
@@ -151,7 +151,7 @@ pub struct Reservation(Option<OwnedSemaphorePermit>);
 impl Share {
     pub fn new(bytes: usize) -> Self {
         let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).clamp(1, u32::MAX >> 3);
-        Self(Arc::new(Inner {
+        Self(Arc::new(ShareState {
             free: Arc::new(Semaphore::new(units as usize)),
             units,
             waits: AtomicU64::default(),

@@ -13,7 +13,7 @@ use mainstay_consensus::View;
 use mainstay_messaging::Command;
 use mainstay_messaging::Outcome;
 use mainstay_port::Port;
-use mainstay_port::Reason;
+use mainstay_port::PortRefusal;
 use mainstay_record::Batch;
 use mainstay_record::LogIndex;
 use mainstay_replica::Metrics;
@@ -339,7 +339,7 @@ impl BrokerMetrics {
             family(encoder, name, help, samples.into_iter())?;
         }
         let refusals = ports.into_iter().flat_map(|port| {
-            Reason::ALL.map(|reason| {
+            PortRefusal::ALL.map(|reason| {
                 (
                     [("port", port.name()), ("reason", reason.as_str())],
                     ConstCounter::new(port.refusals(reason)),

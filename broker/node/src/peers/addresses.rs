@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use crate::config::BrokerGroup;
 use crate::config::Config;
 use crate::config::ConfigError;
-use crate::config::Member;
+use crate::config::MemberConfig;
 use crate::config::check_addresses;
 
 /// The state file holds a `SetAddressesRequest`.
@@ -122,7 +122,7 @@ impl ClusterAddresses {
 
 fn broker_group((id, group): (GroupId, GroupAddresses)) -> BrokerGroup {
     let members = group.members.into_iter();
-    let members = members.map(|broker| Member { name: broker.member, address: broker.address });
+    let members = members.map(|broker| MemberConfig { name: broker.member, address: broker.address });
     BrokerGroup {
         id,
         address: group.address,

@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::config::Tokens;
 
 /// A channel to the internal port of another broker.
-pub type PeerChannel = InterceptedService<Channel, Credentials>;
+pub type PeerChannel = InterceptedService<Channel, PeerCredentials>;
 
 /// With these windows, it takes 256 consumers that stop reading to block the others that use the same broker.
 const MESSAGES_STREAM_WINDOW: u32 = 64 << 10;
@@ -27,12 +27,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The current certificate and tokens of this broker. It has both only while its cluster changes from one to the other.
 #[derive(Debug, Clone, Default)]
-pub struct Credentials {
+pub struct PeerCredentials {
     pub certificate: CurrentCertificate,
     pub tokens: Option<Tokens>,
 }
 
-impl Credentials {
+impl PeerCredentials {
     pub fn of(config: &Config) -> Self {
         Self { certificate: config.current_certificate(), tokens: config.secret.clone() }
     }
@@ -43,7 +43,7 @@ impl Credentials {
     }
 }
 
-impl Interceptor for Credentials {
+impl Interceptor for PeerCredentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(tokens) = &self.tokens {
             token::attach(&tokens.all(), request.metadata_mut());
@@ -61,7 +61,7 @@ pub(super) struct BrokerChannels {
 }
 
 impl BrokerChannels {
-    pub(super) fn new(address: &str, credentials: &Credentials) -> Result<Self, tonic::transport::Error> {
+    pub(super) fn new(address: &str, credentials: &PeerCredentials) -> Result<Self, tonic::transport::Error> {
         let messages = endpoint(address)?
             .initial_stream_window_size(MESSAGES_STREAM_WINDOW)
             .initial_connection_window_size(MESSAGES_CONNECTION_WINDOW);
@@ -78,7 +78,7 @@ impl BrokerChannels {
 /// Opens a new connection.
 pub async fn connect(
     address: &str,
-    credentials: Credentials,
+    credentials: PeerCredentials,
 ) -> Result<PeerChannel, tonic::transport::Error> {
     Ok(InterceptedService::new(
         endpoint(address)?.connect_with_connector(credentials.dialer()).await?,

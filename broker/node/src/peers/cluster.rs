@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use super::AddressWatch;
 use super::ClusterAddresses;
 use super::channel::BrokerChannels;
-use super::channel::Credentials;
 use super::channel::PeerChannel;
+use super::channel::PeerCredentials;
 use super::clients;
 use crate::config::Config;
 use crate::host;
@@ -48,14 +48,14 @@ async fn newest<T: Ord>(mut requests: FuturesUnordered<impl Future<Output = Opti
 /// The brokers of the cluster, at their current addresses. Clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    inner: Arc<Inner>,
+    inner: Arc<SharedCluster>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct SharedCluster {
     config: Arc<Config>,
     addresses: AddressWatch,
-    credentials: Credentials,
+    credentials: PeerCredentials,
     /// By member name, with the address that they lead to.
     channels: Mutex<BTreeMap<String, (String, BrokerChannels)>>,
     own: GroupHandle,
@@ -120,9 +120,9 @@ impl Drop for LeaderConnection {
 
 impl Cluster {
     pub fn new(config: Arc<Config>, addresses: AddressWatch, own: GroupHandle) -> Self {
-        let credentials = Credentials::of(&config);
+        let credentials = PeerCredentials::of(&config);
         let (channels, leaders) = (Mutex::default(), LeaderCache::default());
-        Self { inner: Arc::new(Inner { config, addresses, credentials, channels, own, leaders }) }
+        Self { inner: Arc::new(SharedCluster { config, addresses, credentials, channels, own, leaders }) }
     }
 
     /// The current addresses of all brokers.
@@ -218,7 +218,7 @@ mod tests {
     #[tokio::test]
     async fn the_cached_leader_is_dropped_after_a_call_without_an_answer() {
         let (leaders, group) = (LeaderCache::default(), GroupId(1));
-        let channels = BrokerChannels::new("127.0.0.1:1", &Credentials::default()).unwrap();
+        let channels = BrokerChannels::new("127.0.0.1:1", &PeerCredentials::default()).unwrap();
         let connection = || LeaderConnection {
             channels: channels.clone(),
             group,

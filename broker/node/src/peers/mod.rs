@@ -9,5 +9,5 @@ pub mod replication;
 pub use addresses::AddressBook;
 pub(crate) use addresses::{AddressWatch, ClusterAddresses};
 pub use channel::connect;
-pub use channel::{Credentials, PeerChannel};
+pub use channel::{PeerChannel, PeerCredentials};
 pub use cluster::{Cluster, LeaderConnection};

@@ -1,7 +1,7 @@
 //! The consumers that wait for messages: long polls, by topic and consumer group, and held pulls.
 //!
-//! The leader puts a poll into the log, as a receive command, only when the state has messages for it. [`Subscription`]
-//! decides which poll of a consumer group is next.
+//! The leader puts a poll into the log, as a receive command, only when the state has messages for it.
+//! [`SubscriptionPolls`] decides which poll of a consumer group is next.
 
 mod held_pulls;
 mod property_filter;
@@ -19,7 +19,7 @@ use self::held_pulls::HeldPulls;
 pub(crate) use self::property_filter::FilterEvaluated;
 use self::property_filter::FilterEvaluations;
 pub use self::property_filter::{PropertyFilter, matches_filter};
-use self::subscription::Subscription;
+use self::subscription::SubscriptionPolls;
 use super::error::ReceiveError;
 use super::host::Metrics;
 use super::input::Poll;
@@ -96,7 +96,7 @@ pub(crate) struct WaitingPoll {
 
 #[derive(Default)]
 pub(crate) struct Polls {
-    topics: BTreeMap<TopicName, BTreeMap<GroupName, Subscription>>,
+    topics: BTreeMap<TopicName, BTreeMap<GroupName, SubscriptionPolls>>,
     /// Subscriptions that may have messages for their polls.
     woken: BTreeSet<Key>,
     due: BTreeSet<(Timestamp, Key)>,
@@ -301,7 +301,7 @@ impl Polls {
         let all = std::mem::take(self);
         (self.arrivals, self.evaluations, self.blocked) = (all.arrivals, all.evaluations, all.blocked);
         let subscriptions = all.topics.into_values().flat_map(BTreeMap::into_values);
-        let mut polls: Vec<_> = subscriptions.flat_map(Subscription::into_waiting).collect();
+        let mut polls: Vec<_> = subscriptions.flat_map(SubscriptionPolls::into_waiting).collect();
         polls.sort_by_key(|waiting| waiting.arrival);
         polls.into_iter().map(|waiting| waiting.poll).chain(self.evaluations.drain()).collect()
     }
@@ -317,9 +317,9 @@ impl Polls {
 }
 
 fn subscription_of<'a>(
-    topics: &'a mut BTreeMap<TopicName, BTreeMap<GroupName, Subscription>>,
+    topics: &'a mut BTreeMap<TopicName, BTreeMap<GroupName, SubscriptionPolls>>,
     (topic, group): &Key,
-) -> Option<&'a mut Subscription> {
+) -> Option<&'a mut SubscriptionPolls> {
     topics.get_mut(topic)?.get_mut(group)
 }
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use mainstay_messaging::sql::{Expression, Properties};
+use mainstay_messaging::sql::{Properties, SqlExpression};
 use mainstay_messaging::{Candidates, Filter, FilterResults, Publish, Receive, State};
 use mainstay_record::{Batch, LogIndex, Timestamp};
 use mainstay_storage::{Log, ReadError};
@@ -34,7 +34,7 @@ const MAX_BYTES: usize = 16 << 20;
 
 #[derive(Debug, Clone, PartialEq)]
 enum Criterion {
-    Expression(Arc<Expression>),
+    Expression(Arc<SqlExpression>),
     /// The message has one of these tags. Only needed if the state does not know the tags of all messages.
     Tags(Arc<[String]>),
 }
@@ -58,7 +58,7 @@ pub struct PropertyFilter {
 
 impl PropertyFilter {
     /// For a poll of `max` messages.
-    pub fn new(expression: Arc<Expression>, max: u32) -> Self {
+    pub fn new(expression: Arc<SqlExpression>, max: u32) -> Self {
         Self::of(Criterion::Expression(expression), max)
     }
 
@@ -141,13 +141,13 @@ pub struct FilterEvaluated {
 }
 
 /// Reports to the replica when it is dropped, so every evaluation has an end.
-struct Report {
+struct ReportOnDrop {
     inputs: Inputs,
     id: u64,
     results: Option<FilterResults>,
 }
 
-impl Drop for Report {
+impl Drop for ReportOnDrop {
     fn drop(&mut self) {
         let results = self.results.take();
         // If the replica has ended, nobody needs the result.
@@ -164,7 +164,7 @@ impl Replica {
 
     fn start_evaluations(&mut self, stamp: Timestamp) {
         while let Some((id, candidates, criterion)) = self.polls.evaluations.start(&self.state, stamp) {
-            let mut report = Report { inputs: self.inputs.clone(), id, results: None };
+            let mut report = ReportOnDrop { inputs: self.inputs.clone(), id, results: None };
             let (log, first) = (self.log.clone(), self.log.first());
             self.host.jobs.run(Box::new(move || {
                 let (results, readable) = evaluate(&log, first, &candidates, &criterion);
@@ -227,27 +227,27 @@ fn evaluate(log: &Log, first: LogIndex, candidates: &Candidates, by: &Criterion)
 }
 
 /// Whether the message matches the SQL expression.
-pub fn matches_filter(expression: &Expression, message: &Publish) -> bool {
-    expression.matches(&Content::new(message, expression.names(KEYS)))
+pub fn matches_filter(expression: &SqlExpression, message: &Publish) -> bool {
+    expression.matches(&FilteredMessage::new(message, expression.names(KEYS)))
 }
 
 const TAGS: &str = "TAGS";
 const KEYS: &str = "KEYS";
 
 /// The message as an expression sees it: its properties, its tag as `TAGS`, and its keys, joined by spaces, as `KEYS`.
-struct Content<'a> {
+struct FilteredMessage<'a> {
     message: &'a Publish,
     keys: Option<String>,
 }
 
-impl<'a> Content<'a> {
+impl<'a> FilteredMessage<'a> {
     fn new(message: &'a Publish, needs_keys: bool) -> Self {
         let keys = (needs_keys && !message.keys.is_empty()).then(|| message.keys.join(" "));
         Self { message, keys }
     }
 }
 
-impl Properties for Content<'_> {
+impl Properties for FilteredMessage<'_> {
     fn property(&self, name: &str) -> Option<&str> {
         match name {
             TAGS => self.message.tag.as_deref(),

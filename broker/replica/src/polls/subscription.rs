@@ -23,12 +23,12 @@ pub(super) const SKIP_AT_ONCE: u64 = 4096;
 const MAX_COUNTED: usize = 4096;
 
 #[derive(Default)]
-pub(super) struct Subscription {
+pub(super) struct SubscriptionPolls {
     /// One map of polls by arrival for each set of equivalent polls. No map is empty.
     waiting: Vec<BTreeMap<u64, Poll>>,
     /// Arrivals of polls that may repeat an earlier attempt id.
     may_repeat: BTreeSet<u64>,
-    in_flight: InFlight,
+    in_flight: ReceivesInFlight,
     /// When the subscription is next woken by time.
     pub(super) due: Option<Timestamp>,
     /// When a receive was last started only to skip messages.
@@ -37,7 +37,7 @@ pub(super) struct Subscription {
 
 /// The receives in flight.
 #[derive(Default)]
-struct InFlight(Vec<Reserved>);
+struct ReceivesInFlight(Vec<Reserved>);
 
 /// The receives in flight that name the same queues, and how many messages they may take.
 struct Reserved {
@@ -48,7 +48,7 @@ struct Reserved {
     exclusive: bool,
 }
 
-impl InFlight {
+impl ReceivesInFlight {
     fn begin(&mut self, receive: &Receive, exclusive: bool) {
         let messages = receive.max as usize;
         match self.0.iter_mut().find(|reserved| reserved.queues == receive.queues) {
@@ -98,7 +98,7 @@ pub(super) struct Ready {
 
 /// A poll that may get a receive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
+struct EligiblePoll {
     arrival: u64,
     /// Index in `waiting` of the map that holds the poll.
     set: usize,
@@ -123,7 +123,7 @@ fn are_equivalent(one: &Poll, other: &Poll) -> bool {
     same_filter && a.max == b.max && a.queues == b.queues && a.filter == b.filter
 }
 
-impl Subscription {
+impl SubscriptionPolls {
     pub(super) fn requeue(&mut self, WaitingPoll { arrival, poll }: WaitingPoll) {
         if poll.receive.attempt_id.is_some() {
             self.may_repeat.insert(arrival);
@@ -235,7 +235,7 @@ impl Subscription {
 
     /// Returns as many polls as there are messages for. Also returns the first poll whose filter rejects every message,
     /// with the number of messages to skip.
-    fn candidates(&self, backlog: &impl Backlog) -> (Vec<Candidate>, Option<(u64, u64)>) {
+    fn candidates(&self, backlog: &impl Backlog) -> (Vec<EligiblePoll>, Option<(u64, u64)>) {
         let (mut candidates, mut refused) = (Vec::new(), None);
         for (set, polls) in self.waiting.iter().enumerate() {
             let Some((first, poll)) = polls.iter().find(|(_, poll)| !poll.reply.is_closed()) else {
@@ -248,7 +248,7 @@ impl Subscription {
                     let free = messages.saturating_sub(reserved).div_ceil(poll.receive.max.max(1) as usize);
                     let open = polls.iter().filter(|(_, poll)| !poll.reply.is_closed());
                     let next = open.take(free.max(usize::from(poll.property_filter.is_some())));
-                    candidates.extend(next.map(|(arrival, _)| Candidate {
+                    candidates.extend(next.map(|(arrival, _)| EligiblePoll {
                         arrival: *arrival,
                         set,
                         messages,

@@ -9,9 +9,9 @@ use super::subscription::{SKIP_AT_ONCE, SKIP_PAUSE_MS};
 use super::*;
 use crate::error::ReceiveError;
 
-type Answer = oneshot::Receiver<Result<Vec<mainstay_messaging::Delivery>, ReceiveError>>;
+type PollReceiver = oneshot::Receiver<Result<Vec<mainstay_messaging::Delivery>, ReceiveError>>;
 
-fn poll(queues: QueueSelection, deadline: Instant) -> (Poll, Answer) {
+fn poll(queues: QueueSelection, deadline: Instant) -> (Poll, PollReceiver) {
     let (reply, answer) = oneshot::channel();
     let receive = Receive {
         group: GroupName::new("readers").unwrap(),
@@ -132,7 +132,7 @@ fn an_exclusive_poll_is_not_overtaken_for_ever() {
     let (mut polls, end) = (Polls::default(), Instant::now() + Duration::from_secs(9));
     let (one, _one) = poll(QueueSelection::All, end);
     let (mut two, _two) = poll(QueueSelection::All, end);
-    let expression = mainstay_messaging::sql::Expression::parse("a = 1").unwrap();
+    let expression = mainstay_messaging::sql::SqlExpression::parse("a = 1").unwrap();
     two.property_filter = Some(PropertyFilter::new(Arc::new(expression), 1));
     let (three, _three) = poll(QueueSelection::All, end);
     for poll in [one, two, three] {

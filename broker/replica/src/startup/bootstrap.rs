@@ -17,7 +17,7 @@ use crate::host::KnownPeer;
 
 /// The next step of a node without a membership.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(super) enum BootstrapStep {
     /// Wait for the reason given.
     Wait(String),
     /// Join the group as one of its members.
@@ -33,30 +33,30 @@ pub(super) fn decide(
     mode: Mode,
     members: &[String],
     peers: &BTreeMap<String, KnownPeer>,
-) -> Decision {
+) -> BootstrapStep {
     let known = peers.values().filter_map(|peer| peer.join_status.membership.as_ref());
     if let Some(newest) = known.max_by_key(|membership| membership.version()) {
         return if newest.contains(own) {
-            Decision::Join(newest.clone())
+            BootstrapStep::Join(newest.clone())
         } else {
-            Decision::BecomeLearner(newest.mode())
+            BootstrapStep::BecomeLearner(newest.mode())
         };
     }
     let missing: Vec<&str> =
         members.iter().filter(|member| !peers.contains_key(*member)).map(String::as_str).collect();
     if !missing.is_empty() {
-        return Decision::Wait(format!(
+        return BootstrapStep::Wait(format!(
             "a new group starts once all of its members are reachable; missing: {}",
             missing.join(", ")
         ));
     }
     let nodes: Vec<_> = members.iter().filter_map(|member| peers.get(member)).map(|peer| peer.node).collect();
     if !nodes.contains(&own) {
-        return Decision::Wait("the first members of the group have not formed it yet".to_owned());
+        return BootstrapStep::Wait("the first members of the group have not formed it yet".to_owned());
     }
     match Membership::new(1, mode, nodes) {
-        Ok(membership) => Decision::Join(membership),
-        Err(error) => Decision::Fence(format!("the members cannot form a group: {error}")),
+        Ok(membership) => BootstrapStep::Join(membership),
+        Err(error) => BootstrapStep::Fence(format!("the members cannot form a group: {error}")),
     }
 }
 
@@ -87,11 +87,11 @@ mod tests {
     #[test]
     fn all_nodes_create_the_same_group_once_they_have_met() {
         let waiting = decide(node(2), Mode::Raft, &members(), &peers(&[("a", 2, None)]));
-        assert!(matches!(waiting, Decision::Wait(text) if text.ends_with("missing: b")));
+        assert!(matches!(waiting, BootstrapStep::Wait(text) if text.ends_with("missing: b")));
         let all = peers(&[("a", 2, None), ("b", 1, None)]);
         let created = Membership::new(1, Mode::Raft, vec![node(1), node(2)]).unwrap();
         for own in [1, 2] {
-            assert_eq!(decide(node(own), Mode::Raft, &members(), &all), Decision::Join(created.clone()));
+            assert_eq!(decide(node(own), Mode::Raft, &members(), &all), BootstrapStep::Join(created.clone()));
         }
     }
 
@@ -99,18 +99,24 @@ mod tests {
     fn an_existing_group_is_joined_by_its_members_only() {
         let existing = Membership::new(1, Mode::Raft, vec![node(1), node(2)]).unwrap();
         let all = peers(&[("a", 2, None), ("b", 1, Some(&existing))]);
-        assert_eq!(decide(node(2), Mode::Raft, &members(), &all), Decision::Join(existing.clone()));
+        assert_eq!(decide(node(2), Mode::Raft, &members(), &all), BootstrapStep::Join(existing.clone()));
         let replaced = peers(&[("a", 3, None), ("b", 1, Some(&existing))]);
-        assert_eq!(decide(node(3), Mode::Raft, &members(), &replaced), Decision::BecomeLearner(Mode::Raft));
+        assert_eq!(
+            decide(node(3), Mode::Raft, &members(), &replaced),
+            BootstrapStep::BecomeLearner(Mode::Raft)
+        );
     }
 
     #[test]
     fn a_broker_that_is_not_a_first_member_waits_for_the_group() {
         let all = peers(&[("a", 1, None), ("b", 2, None), ("c", 3, None)]);
-        assert!(matches!(decide(node(3), Mode::Raft, &members(), &all), Decision::Wait(_)));
+        assert!(matches!(decide(node(3), Mode::Raft, &members(), &all), BootstrapStep::Wait(_)));
         let existing = Membership::new(1, Mode::Raft, vec![node(1), node(2)]).unwrap();
         let formed = peers(&[("a", 1, Some(&existing)), ("c", 3, None)]);
-        assert_eq!(decide(node(3), Mode::Raft, &members(), &formed), Decision::BecomeLearner(Mode::Raft));
+        assert_eq!(
+            decide(node(3), Mode::Raft, &members(), &formed),
+            BootstrapStep::BecomeLearner(Mode::Raft)
+        );
     }
 
     /// While a group grows from one member to three, or shrinks back, a broker knows either membership or none.
@@ -125,7 +131,10 @@ mod tests {
                     let all = [(own, 9, None), (others[0], 1, other), (others[1], 2, Some(with_data))];
                     for reachable in 1..=3 {
                         let decision = decide(node(9), Mode::Raft, &configured, &peers(&all[..reachable]));
-                        assert!(!matches!(decision, Decision::Join(_)), "{own}, {reachable}: {decision:?}");
+                        assert!(
+                            !matches!(decision, BootstrapStep::Join(_)),
+                            "{own}, {reachable}: {decision:?}"
+                        );
                     }
                 }
             }
@@ -135,6 +144,6 @@ mod tests {
     #[test]
     fn copied_volumes_cannot_form_a_group() {
         let all = peers(&[("a", 1, None), ("b", 1, None)]);
-        assert!(matches!(decide(node(1), Mode::Raft, &members(), &all), Decision::Fence(_)));
+        assert!(matches!(decide(node(1), Mode::Raft, &members(), &all), BootstrapStep::Fence(_)));
     }
 }

@@ -18,7 +18,7 @@ use mainstay_storage::{
 
 use super::data_loss::{self, CopiesElsewhere};
 use crate::input::{Input, Inputs};
-use crate::replica::Identity;
+use crate::replica::ReplicaIdentity;
 use crate::settings::Settings;
 use crate::snapshot_transfer::Transfers;
 use crate::snapshots::{LoadedState, MissingSnapshot, Snapshots};
@@ -76,7 +76,7 @@ impl Disk {
     pub(super) fn open(
         settings: &Settings,
         fs: &Arc<dyn FileSystem>,
-        identity: Identity,
+        identity: ReplicaIdentity,
         folder: DataFolder,
         inputs: &Inputs,
     ) -> Result<Self, StartError> {
@@ -189,7 +189,11 @@ impl Disk {
     /// later restart must not reset a log that holds newly acknowledged entries. The leader offers the snapshot again
     /// if it is still needed. Without a matching snapshot, the log is reset. Its tail may still have been waiting for
     /// space in quarantine.
-    fn load_state(&mut self, of: Identity, transfer: Option<UnfinishedTransfer>) -> Result<(), StartError> {
+    fn load_state(
+        &mut self,
+        of: ReplicaIdentity,
+        transfer: Option<UnfinishedTransfer>,
+    ) -> Result<(), StartError> {
         let first = self.recovered.base.last.index.next();
         self.loaded = match self.snapshots.load(self.recovered.last.index, first, of) {
             Ok(loaded) => {

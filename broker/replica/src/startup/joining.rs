@@ -5,23 +5,23 @@ use mainstay_record::Role;
 use mainstay_storage::LogEvent;
 use tokio::sync::oneshot;
 
-use super::bootstrap::{Decision, decide};
+use super::bootstrap::{BootstrapStep, decide};
 use super::disk::Disk;
 use crate::error::ProposeError;
 use crate::host::Host;
 use crate::input::{Input, Inputs, OrderError};
-use crate::publish::Publisher;
-use crate::replica::Identity;
+use crate::publish::ViewPublisher;
+use crate::replica::ReplicaIdentity;
 use crate::settings::Settings;
 use crate::view::Status;
 
 pub struct JoiningReplica {
     pub(crate) settings: Settings,
-    pub(crate) identity: Identity,
+    pub(crate) identity: ReplicaIdentity,
     pub(crate) host: Host,
     pub(crate) inputs: Inputs,
     pub(crate) disk: Disk,
-    pub(crate) publisher: Publisher,
+    pub(crate) publisher: ViewPublisher,
 }
 
 impl std::fmt::Debug for JoiningReplica {
@@ -44,13 +44,13 @@ impl JoiningReplica {
         let peers = self.host.peers.known_peers();
         let decision = decide(self.identity.node, self.settings.mode, &self.settings.members, &peers);
         let joined = match decision {
-            Decision::Wait(reason) => {
+            BootstrapStep::Wait(reason) => {
                 self.publisher.set_not_joined(Role::Bootstrapping, reason);
                 return None;
             }
-            Decision::Join(membership) => self.store_membership(membership),
-            Decision::BecomeLearner(mode) => self.become_learner().map(|()| Membership::empty(mode)),
-            Decision::Fence(reason) => Err(reason),
+            BootstrapStep::Join(membership) => self.store_membership(membership),
+            BootstrapStep::BecomeLearner(mode) => self.become_learner().map(|()| Membership::empty(mode)),
+            BootstrapStep::Fence(reason) => Err(reason),
         };
         joined.map_err(|reason| self.publisher.set_not_joined(Role::Fenced, reason)).ok()
     }

@@ -15,8 +15,8 @@ pub use self::disk::StartError;
 pub use self::joining::JoiningReplica;
 use crate::host::Host;
 use crate::input::Inputs;
-use crate::publish::{Publisher, ReadHandle};
-use crate::replica::Identity;
+use crate::publish::{ReadHandle, ViewPublisher};
+use crate::replica::ReplicaIdentity;
 use crate::settings::Settings;
 
 /// The file with the identity, and its layout.
@@ -37,9 +37,9 @@ pub fn open(
 ) -> Result<(JoiningReplica, ReadHandle), StartError> {
     let folder = DataFolder::open(&**fs, &settings.data)?;
     let node = identify(fs, &folder, &settings)?;
-    let identity = Identity { group: settings.group, groups: settings.groups, node };
+    let identity = ReplicaIdentity { group: settings.group, groups: settings.groups, node };
     let disk = Disk::open(&settings, fs, identity, folder, inputs)?;
-    let publisher = Publisher::new(identity, disk.membership.clone(), &disk.loaded.state);
+    let publisher = ViewPublisher::new(identity, disk.membership.clone(), &disk.loaded.state);
     let handle = publisher.handle(disk.log.clone(), disk.snapshots.store());
     let (host, inputs) = (host(node), inputs.clone());
     Ok((JoiningReplica { settings, identity, host, inputs, disk, publisher }, handle))

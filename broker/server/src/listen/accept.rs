@@ -5,7 +5,7 @@
 use std::io;
 
 use mainstay_node::connection::Connection;
-use mainstay_port::{Port, Reason, Socket, Visitor};
+use mainstay_port::{Port, PortRefusal, Socket, Visitor};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_rustls::server::TlsStream;
@@ -56,7 +56,7 @@ async fn open(
         Err(error) => {
             debug!(peer = %visitor.address(), %error, "handshake failed");
             if error.kind() == io::ErrorKind::InvalidData {
-                visitor.report(Reason::Invalid);
+                visitor.report(PortRefusal::Invalid);
             }
         }
     }
@@ -79,7 +79,7 @@ async fn handshake<Handshake: Future<Output = io::Result<TlsStream<Socket>>>>(
 
 #[cfg(test)]
 mod tests {
-    use mainstay_port::Limits;
+    use mainstay_port::ConnectionLimits;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpStream;
 
@@ -90,7 +90,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         client.write_all(b"PRI").await.unwrap();
-        let socket = Port::new("test", Limits::of(1)).accept(&listener).await;
+        let socket = Port::new("test", ConnectionLimits::of(1)).accept(&listener).await;
         let connection = handshake(socket, |_| std::future::pending()).await.unwrap().unwrap();
         assert!(connection.socket().nodelay().unwrap());
     }

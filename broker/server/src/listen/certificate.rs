@@ -28,7 +28,7 @@ impl fmt::Debug for Certificate {
 }
 
 /// The result of the last check of the files.
-enum FileState {
+enum PemState {
     /// The content in use.
     InUse(Option<Pem>),
     /// Invalid content that was found once and is not reported yet: perhaps only one file has been replaced so far.
@@ -53,30 +53,30 @@ impl Certificate {
         if self.first.is_none() {
             return;
         }
-        let state = FileState::InUse(self.first.clone());
+        let state = PemState::InUse(self.first.clone());
         watch_files("certificate", state, move |state| self.check_files(state), stop).await;
     }
 
-    fn check_files(&self, state: FileState) -> FileState {
+    fn check_files(&self, state: PemState) -> PemState {
         let read = self.source.read();
         let content = read.as_ref().map(Clone::clone).map_err(|_| ());
         match &state {
-            FileState::InUse(pem) if content.as_ref() == Ok(pem) => return state,
-            FileState::Reported(same) if *same == content => return state,
+            PemState::InUse(pem) if content.as_ref() == Ok(pem) => return state,
+            PemState::Reported(same) if *same == content => return state,
             _ => {}
         }
         match read.and_then(|pem| self.source.server_config(pem.as_ref()).map(|config| (pem, config))) {
             Ok((pem, config)) => {
                 self.config.store(config);
                 info!("loaded a new certificate for new connections of clients");
-                FileState::InUse(pem)
+                PemState::InUse(pem)
             }
             Err(error) => match state {
-                FileState::Invalid(same) if same == content => {
+                PemState::Invalid(same) if same == content => {
                     error!(%error, "the new certificate is invalid; keeping the old one");
-                    FileState::Reported(content)
+                    PemState::Reported(content)
                 }
-                _ => FileState::Invalid(content),
+                _ => PemState::Invalid(content),
             },
         }
     }
@@ -103,23 +103,23 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path());
         let certificate = Certificate::load(&pair(folder.path())).unwrap();
-        let (first, start) = (certificate.config.load_full(), FileState::InUse(certificate.first.clone()));
+        let (first, start) = (certificate.config.load_full(), PemState::InUse(certificate.first.clone()));
         let same = certificate.check_files(start);
-        assert!(matches!(same, FileState::InUse(_)) && Arc::ptr_eq(&first, &certificate.config.load()));
+        assert!(matches!(same, PemState::InUse(_)) && Arc::ptr_eq(&first, &certificate.config.load()));
 
         std::fs::write(folder.path().join("tls.key"), "half").unwrap();
         let invalid = certificate.check_files(same);
-        assert!(matches!(invalid, FileState::Invalid(Ok(_))));
+        assert!(matches!(invalid, PemState::Invalid(Ok(_))));
         let reported = certificate.check_files(invalid);
-        assert!(matches!(reported, FileState::Reported(Ok(_))));
+        assert!(matches!(reported, PemState::Reported(Ok(_))));
         std::fs::remove_file(folder.path().join("tls.key")).unwrap();
         let invalid = certificate.check_files(certificate.check_files(reported));
-        assert!(matches!(invalid, FileState::Reported(Err(()))));
+        assert!(matches!(invalid, PemState::Reported(Err(()))));
         assert!(Arc::ptr_eq(&first, &certificate.config.load()), "the old one stays");
 
         write(folder.path());
         let new = certificate.check_files(invalid);
-        assert!(matches!(new, FileState::InUse(_)) && !Arc::ptr_eq(&first, &certificate.config.load()));
+        assert!(matches!(new, PemState::InUse(_)) && !Arc::ptr_eq(&first, &certificate.config.load()));
     }
 
     /// Kubernetes replaces the files of a Secret by renaming a symbolic link.
@@ -137,7 +137,7 @@ mod tests {
         let first = certificate.config.load_full();
         std::os::unix::fs::symlink(&two, folder.path().join("next")).unwrap();
         std::fs::rename(folder.path().join("next"), &link).unwrap();
-        certificate.check_files(FileState::InUse(certificate.first.clone()));
+        certificate.check_files(PemState::InUse(certificate.first.clone()));
         assert!(!Arc::ptr_eq(&first, &certificate.config.load()));
     }
 }

@@ -38,7 +38,7 @@ pub enum TlsError {
     Invalid(#[from] rustls::Error),
 }
 
-type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// The content of the two files. It has no `Debug`, because it contains a private key.
 #[derive(Clone, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl TlsSource {
     }
 }
 
-fn self_signed(names: &[String]) -> Result<Identity, TlsError> {
+fn self_signed(names: &[String]) -> Result<ChainAndKey, TlsError> {
     let names: Vec<String> = std::iter::once("localhost".to_owned()).chain(names.iter().cloned()).collect();
     let made = rcgen::generate_simple_self_signed(names)?;
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());

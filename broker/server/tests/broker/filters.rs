@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_messaging::sql::Expression;
+use mainstay_messaging::sql::SqlExpression;
 use mainstay_messaging::{
     Ack, Command, Delivery, FeatureLevel, Filter, GroupName, MAX_TAG_BYTES, Outcome, Publish, QueueProgress,
     Receive, TopicName,
@@ -16,8 +16,8 @@ use crate::support::{Group, Plan, TIMEOUT, bodies_of, prepare_topic, publish, re
 /// A visibility timeout that does not end during a test.
 const INVISIBLE_MS: u64 = 600_000;
 
-fn condition(text: &str) -> Arc<Expression> {
-    Arc::new(Expression::parse(text).unwrap())
+fn condition(text: &str) -> Arc<SqlExpression> {
+    Arc::new(SqlExpression::parse(text).unwrap())
 }
 
 async fn send_numbers(handle: &GroupHandle, numbers: std::ops::Range<u32>) {

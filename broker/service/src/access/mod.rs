@@ -8,8 +8,8 @@ mod known_users;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use mainstay_messaging::{Action, Resource, Rights, UserName, UserSecret};
-use mainstay_node::config::{Auth, CurrentAdministrator};
+use mainstay_messaging::{Resource, Rights, UserAction, UserName, UserSecret};
+use mainstay_node::config::{AuthConfig, CurrentAdministrator};
 use mainstay_node::host::GroupHandle;
 use mainstay_node::peers::Cluster;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +45,7 @@ pub struct UserRights<'a> {
 
 impl Access {
     pub(crate) fn start(
-        auth: Option<&Auth>,
+        auth: Option<&AuthConfig>,
         replica: GroupHandle,
         cluster: Cluster,
         stop: &CancellationToken,
@@ -114,7 +114,7 @@ impl Access {
     }
 
     /// Checks a right of an authenticated user. Without access control, everybody has every right.
-    pub fn require(&self, user: Option<&UserName>, action: Action, resource: Resource<'_>) -> Result<()> {
+    pub fn require(&self, user: Option<&UserName>, action: UserAction, resource: Resource<'_>) -> Result<()> {
         self.require_that(
             user,
             |rights| rights.allow(action, resource),
@@ -159,12 +159,12 @@ impl Access {
 }
 
 impl UserRights<'_> {
-    pub fn allows(&self, action: Action, resource: Resource<'_>) -> bool {
+    pub fn allows(&self, action: UserAction, resource: Resource<'_>) -> bool {
         self.rights.allow(action, resource)
     }
 
     /// Requires one of `actions`.
-    pub fn require_any(&self, actions: &[Action], resource: Resource<'_>) -> Result<()> {
+    pub fn require_any(&self, actions: &[UserAction], resource: Resource<'_>) -> Result<()> {
         if actions.iter().any(|action| self.allows(*action, resource)) {
             return Ok(());
         }
@@ -173,7 +173,7 @@ impl UserRights<'_> {
 }
 
 /// The name of the resource comes from the client, so it is shortened and has no control characters.
-fn missing_right(actions: &[Action], resource: Resource<'_>) -> String {
+fn missing_right(actions: &[UserAction], resource: Resource<'_>) -> String {
     let actions: Vec<_> = actions.iter().map(|action| action.as_str()).collect();
     let printable = |c: char| if c.is_control() { '?' } else { c };
     let resource: String = resource.owner().to_string().chars().take(160).map(printable).collect();

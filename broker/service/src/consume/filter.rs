@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use mainstay_messaging::sql::Expression;
+use mainstay_messaging::sql::SqlExpression;
 use mainstay_messaging::{Filter, Publish};
 use mainstay_node::memory::{Account, Basis, Budget, Held, Purpose};
 use mainstay_replica::matches_filter;
@@ -28,7 +28,7 @@ pub enum MessageFilter {
     /// Evaluated by the state machine.
     Tags(Filter),
     /// A condition on message properties, evaluated outside of the state machine.
-    Sql(Arc<Expression>),
+    Sql(Arc<SqlExpression>),
 }
 
 /// Parses filter expressions and caches recent SQL, so that polls do not parse it again.
@@ -40,8 +40,8 @@ pub struct Filters {
 /// Once `newer` is full, it replaces `older`.
 #[derive(Debug, Default)]
 struct Cache {
-    newer: HashMap<String, Arc<Expression>>,
-    older: HashMap<String, Arc<Expression>>,
+    newer: HashMap<String, Arc<SqlExpression>>,
+    older: HashMap<String, Arc<SqlExpression>>,
     newer_bytes: usize,
 }
 
@@ -120,11 +120,11 @@ impl Filters {
     }
 
     /// The error names the position of a mistake.
-    pub fn parse_sql(&self, text: &str) -> Result<Arc<Expression>> {
+    pub fn parse_sql(&self, text: &str) -> Result<Arc<SqlExpression>> {
         if let Some(known) = self.cache.lock().get(text) {
             return Ok(known);
         }
-        let parsed = Expression::parse(text).map_err(|error| illegal(&format!("is not SQL: {error}")))?;
+        let parsed = SqlExpression::parse(text).map_err(|error| illegal(&format!("is not SQL: {error}")))?;
         let parsed = Arc::new(parsed);
         self.cache.lock().insert(text, &parsed);
         Ok(parsed)
@@ -132,7 +132,7 @@ impl Filters {
 }
 
 impl Cache {
-    fn get(&mut self, text: &str) -> Option<Arc<Expression>> {
+    fn get(&mut self, text: &str) -> Option<Arc<SqlExpression>> {
         if let Some(known) = self.newer.get(text) {
             return Some(Arc::clone(known));
         }
@@ -141,7 +141,7 @@ impl Cache {
         Some(known)
     }
 
-    fn insert(&mut self, text: &str, parsed: &Arc<Expression>) {
+    fn insert(&mut self, text: &str, parsed: &Arc<SqlExpression>) {
         if self.newer_bytes + text.len() > HALF_CACHE_BYTES {
             self.older = std::mem::take(&mut self.newer);
             self.newer_bytes = 0;
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn sql_is_never_parsed_as_tags() {
-        let expected = MessageFilter::Sql(Arc::new(Expression::parse("a > 1").unwrap()));
+        let expected = MessageFilter::Sql(Arc::new(SqlExpression::parse("a > 1").unwrap()));
         assert_eq!(Filters::default().parse_sql("a > 1").map(MessageFilter::Sql), Ok(expected));
         for (expression, place) in
             [("a >", "at character 4"), ("", "at character 1"), ("*", "at character 1")]

@@ -17,7 +17,7 @@ use mainstay_record::{Batch, EntryId, GroupId, LogIndex, LogPosition, TailFate};
 use self::active_segment::begin_segment;
 use crate::error::{LogError, ReadError};
 use crate::fs::FileSystem;
-use crate::index::{Entry, IndexedSegment, Reader, Scrubbed, SealJob, SegmentInfo};
+use crate::index::{Entry, IndexedReader, IndexedSegment, Scrubbed, SealJob, SegmentInfo};
 use crate::preallocation::{Housekeeping, Space};
 use crate::recovery::{Checkpoint, CheckpointFile, LogBase};
 use crate::segment::{HEADER_BLOCK, SegmentHeader, WriteHeader};
@@ -49,7 +49,7 @@ pub struct LogCore {
     pub(crate) group: GroupId,
     pub(crate) segment_bytes: u64,
     pub(crate) housekeeping: Box<dyn Housekeeping>,
-    pub(crate) reader: Reader,
+    pub(crate) reader: IndexedReader,
     pub(crate) active: ActiveSegment,
     pub(crate) checkpoint: CheckpointFile,
     pub(crate) tail: LogTail,
@@ -127,7 +127,7 @@ impl LogCore {
         &self.tail
     }
 
-    pub(crate) const fn reader(&self) -> &Reader {
+    pub(crate) const fn reader(&self) -> &IndexedReader {
         &self.reader
     }
 

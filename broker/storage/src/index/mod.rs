@@ -20,7 +20,7 @@ use crate::segment::{HEADER_BLOCK, SegmentHeader};
 use crate::tail::EpochStart;
 
 pub(crate) use index_file::{SealedIndex, SealedSummary, read as read_sealed};
-pub(crate) use reader::Reader;
+pub(crate) use reader::IndexedReader;
 pub use scrub::Scrubbed;
 pub(crate) use seal::SealJob;
 

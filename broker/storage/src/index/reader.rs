@@ -20,7 +20,7 @@ const READ_LIMIT: usize = 8 * 1024 * 1024;
 
 /// Reads batches. Clones share the index.
 #[derive(Debug, Clone)]
-pub(crate) struct Reader {
+pub(crate) struct IndexedReader {
     index: Arc<RwLock<Index>>,
     pool: Arc<FilePool>,
     /// Held while an index file gets its final name, and while the log is truncated. Otherwise an index file that the
@@ -99,7 +99,7 @@ impl Index {
     }
 }
 
-impl Reader {
+impl IndexedReader {
     pub(crate) fn new(fs: Arc<dyn FileSystem>) -> Self {
         let pool = Arc::new(FilePool::new(fs));
         Self { index: Arc::default(), pool, naming: Arc::default() }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstay_record::{LogIndex, LogPosition};
 
-use super::reader::{Limit, ReadPlan, Reader, damaged};
+use super::reader::{IndexedReader, Limit, ReadPlan, damaged};
 use super::{Entry, Index};
 use crate::error::{Damage, ReadError};
 use crate::fs::OpenFile;
@@ -23,7 +23,7 @@ pub enum Scrubbed {
     Damaged { index: LogIndex, error: ReadError },
 }
 
-impl Reader {
+impl IndexedReader {
     /// Reads batches from the disk, from `from` on and about `max_bytes` of one segment, together with all headers that
     /// recovery needs.
     pub(crate) fn scrub(&self, from: LogIndex, max_bytes: usize) -> Result<Scrubbed, ReadError> {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{Entries, Entry, IndexedSegment, Reader, SealedSummary, index_file};
+use super::{Entries, Entry, IndexedReader, IndexedSegment, SealedSummary, index_file};
 use crate::error::IoFailure;
 use crate::fs::{remove_if_there, sync_parent};
 use crate::tail::LogTail;
@@ -16,13 +16,13 @@ pub(crate) struct SealJob {
     path: Arc<std::path::Path>,
     entries: Arc<Vec<Entry>>,
     truncations_before: u64,
-    reader: Reader,
+    reader: IndexedReader,
 }
 
 impl SealJob {
     /// `None` if the segment is empty or already has its index file. `tail` must reach at least to the end of the
     /// segment.
-    pub(crate) fn new(segment: &IndexedSegment, tail: &LogTail, reader: &Reader) -> Option<Self> {
+    pub(crate) fn new(segment: &IndexedSegment, tail: &LogTail, reader: &IndexedReader) -> Option<Self> {
         let Entries::Memory(entries) = &segment.entries else { return None };
         if segment.count == 0 {
             return None;

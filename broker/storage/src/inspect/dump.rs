@@ -9,7 +9,7 @@ use mainstay_record::{Batch, LogIndex};
 use super::Inspection;
 use crate::error::{OpenError, ReadError};
 use crate::fs::FileSystem;
-use crate::index::Reader;
+use crate::index::IndexedReader;
 
 /// Approximate size of one read.
 const PIECE: usize = 1024 * 1024;
@@ -17,7 +17,7 @@ const PIECE: usize = 1024 * 1024;
 /// Iterator over the batches of a log, up to its end or the first damage.
 #[derive(Debug)]
 pub struct Dump {
-    reader: Reader,
+    reader: IndexedReader,
     ready: VecDeque<Batch>,
     next: LogIndex,
     through: LogIndex,
@@ -33,7 +33,7 @@ impl Dump {
         through: LogIndex,
     ) -> Result<Self, OpenError> {
         let inspection = Inspection::open(Arc::clone(&fs), directory)?;
-        let reader = Reader::new(fs);
+        let reader = IndexedReader::new(fs);
         let scan = inspection.scan(&reader)?;
         let through = through.min(scan.tail.last().index);
         let next = from.max(scan.tail.base().index.next());

@@ -13,7 +13,7 @@ use mainstay_record::{EntryId, GroupId, LogIndex, LogPosition};
 
 use crate::error::{IoContext, IoFailure, OpenError};
 use crate::fs::{FileSystem, OpenFile};
-use crate::index::{Reader, SegmentInfo, read_sealed};
+use crate::index::{IndexedReader, SegmentInfo, read_sealed};
 use crate::recovery::{CheckpointFile, Scan, StoredBase, TornTail, Trust, list_segments, scan_log};
 use crate::segment::{SegmentHeader, segment_path};
 use crate::snapshot::{Snapshot, SnapshotError, inspect_snapshots};
@@ -25,7 +25,7 @@ pub use repair::{Repair, Repaired, repair};
 
 /// A damaged place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct DamagedPlace {
     pub path: PathBuf,
     /// File offset, if the damage has one.
     pub offset: Option<u64>,
@@ -42,7 +42,7 @@ pub struct SegmentReport {
 
 /// The content of a group's folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct InspectionReport {
     pub group: GroupId,
     /// The last entry before the log, and the last intact batch in it.
     pub base: EntryId,
@@ -61,7 +61,7 @@ pub struct Report {
     pub torn_tail: Option<TornTail>,
     /// Interrupted operations that opening the log completes. If there are any, batches are not read.
     pub unfinished: Vec<&'static str>,
-    pub damage: Vec<Finding>,
+    pub damage: Vec<DamagedPlace>,
     /// Intact snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
     /// Divergent tails that were moved out of the log.
@@ -74,7 +74,7 @@ pub struct Report {
 
 /// Reads every batch and every snapshot. Damage is part of the report; an error means that the folder could not be
 /// inspected.
-pub fn verify(fs: Arc<dyn FileSystem>, directory: &Path) -> Result<Report, OpenError> {
+pub fn verify(fs: Arc<dyn FileSystem>, directory: &Path) -> Result<InspectionReport, OpenError> {
     let inspection = Inspection::open(fs, directory)?;
     let mut report = inspection.empty_report()?;
     inspection.small_files(&mut report)?;
@@ -101,10 +101,10 @@ impl Inspection {
         Ok(Self { fs, directory: directory.to_owned(), log, group })
     }
 
-    fn empty_report(&self) -> Result<Report, IoFailure> {
+    fn empty_report(&self) -> Result<InspectionReport, IoFailure> {
         let names = self.fs.list(&self.directory).during("list", &self.directory)?;
         let suffixes = names.iter().filter(|name| name.to_string_lossy().starts_with("damaged-"));
-        Ok(Report {
+        Ok(InspectionReport {
             group: self.group,
             base: EntryId::ZERO,
             last: EntryId::ZERO,
@@ -124,7 +124,7 @@ impl Inspection {
         })
     }
 
-    fn small_files(&self, report: &mut Report) -> Result<(), OpenError> {
+    fn small_files(&self, report: &mut InspectionReport) -> Result<(), OpenError> {
         let stored = damage_as_finding(StoredBase::load(&*self.fs, &self.log, self.group), report)?;
         let path = self.log.join("mark");
         match damage_as_finding(CheckpointFile::open(&*self.fs, &path, self.group), report)? {
@@ -139,11 +139,11 @@ impl Inspection {
                 }
                 if !file.was_intact() {
                     let what = "one of its two checkpoints is not intact".to_owned();
-                    report.damage.push(Finding { path, offset: None, what });
+                    report.damage.push(DamagedPlace { path, offset: None, what });
                 }
             }
             Some(None) => {
-                report.damage.push(Finding { path, offset: None, what: "it is missing".to_owned() })
+                report.damage.push(DamagedPlace { path, offset: None, what: "it is missing".to_owned() })
             }
             None => {}
         }
@@ -157,7 +157,7 @@ impl Inspection {
         Ok(())
     }
 
-    fn quarantine(&self, report: &mut Report) -> Result<(), OpenError> {
+    fn quarantine(&self, report: &mut InspectionReport) -> Result<(), OpenError> {
         let folder = self.directory.join("quarantine");
         if self.fs.exists(&folder).during("stat", &folder)? {
             let list = QuarantineFile::list(&*self.fs, &folder, self.group);
@@ -166,28 +166,28 @@ impl Inspection {
         Ok(())
     }
 
-    fn snapshots(&self, report: &mut Report) -> Result<(), IoFailure> {
+    fn snapshots(&self, report: &mut InspectionReport) -> Result<(), IoFailure> {
         for snapshot in inspect_snapshots(&self.fs, &self.directory, self.group)? {
             match snapshot {
                 Ok(snapshot) => report.snapshots.push(snapshot),
                 Err(SnapshotError::Damaged { path, offset, what }) => {
-                    report.damage.push(Finding { path, offset: Some(offset), what: what.to_owned() });
+                    report.damage.push(DamagedPlace { path, offset: Some(offset), what: what.to_owned() });
                 }
                 Err(SnapshotError::Io(error)) => return Err(error),
                 Err(error) => {
                     let path = self.directory.join("snapshot");
-                    report.damage.push(Finding { path, offset: None, what: error.to_string() });
+                    report.damage.push(DamagedPlace { path, offset: None, what: error.to_string() });
                 }
             }
         }
         Ok(())
     }
 
-    fn batches(&self, report: &mut Report) -> Result<(), OpenError> {
-        let reader = Reader::new(Arc::clone(&self.fs));
+    fn batches(&self, report: &mut InspectionReport) -> Result<(), OpenError> {
+        let reader = IndexedReader::new(Arc::clone(&self.fs));
         let Some(scan) = damage_as_finding(self.scan(&reader), report)? else { return Ok(()) };
         if let Some(found) = &scan.damage {
-            report.damage.push(Finding {
+            report.damage.push(DamagedPlace {
                 path: found.segment.clone(),
                 offset: Some(found.offset),
                 what: found.what.to_string(),
@@ -208,7 +208,7 @@ impl Inspection {
     }
 
     /// Verifies every batch up to the first damage.
-    fn scan(&self, reader: &Reader) -> Result<Scan, OpenError> {
+    fn scan(&self, reader: &IndexedReader) -> Result<Scan, OpenError> {
         let stored = StoredBase::load(&*self.fs, &self.log, self.group)?.unwrap_or_default();
         let checkpoint = CheckpointFile::open(&*self.fs, &self.log.join("mark"), self.group);
         let durable = match checkpoint {
@@ -234,11 +234,14 @@ fn find_group(fs: &dyn FileSystem, log: &Path) -> Result<GroupId, OpenError> {
 }
 
 /// Adds damage to the report instead of returning an error.
-fn damage_as_finding<T>(result: Result<T, OpenError>, report: &mut Report) -> Result<Option<T>, OpenError> {
+fn damage_as_finding<T>(
+    result: Result<T, OpenError>,
+    report: &mut InspectionReport,
+) -> Result<Option<T>, OpenError> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(OpenError::DamagedFile { path, what }) => {
-            let finding = Finding { path, offset: None, what: what.to_owned() };
+            let finding = DamagedPlace { path, offset: None, what: what.to_owned() };
             if !report.damage.contains(&finding) {
                 report.damage.push(finding);
             }
@@ -248,7 +251,7 @@ fn damage_as_finding<T>(result: Result<T, OpenError>, report: &mut Report) -> Re
     }
 }
 
-impl Report {
+impl InspectionReport {
     /// Whether there is no damage. Torn tails and interrupted operations do not count as damage.
     pub const fn is_intact(&self) -> bool {
         self.damage.is_empty()

@@ -12,7 +12,7 @@ use std::path::Path;
 use mainstay_record::{GroupId, LogPosition};
 
 use crate::error::{IoFailure, OpenError};
-use crate::fields::{Fields, checksum_matches, u32_at, u64_at};
+use crate::fields::{FieldWriter, checksum_matches, u32_at, u64_at};
 use crate::fs::{FileSystem, OpenFile, replace_file};
 use crate::segment::FORMAT_VERSION;
 
@@ -171,7 +171,7 @@ fn flags(checkpoint: &Checkpoint) -> u64 {
 fn encode(checkpoint: &Checkpoint, group: GroupId, sequence: u64) -> [u8; FIELDS_LEN + 4] {
     let truncation = checkpoint.truncation;
     let (segment, offset) = truncation.map_or((NO_TRUNCATION, 0), |at| (at.segment.0, at.offset));
-    Fields::new()
+    FieldWriter::new()
         .put(&MAGIC)
         .u32(FORMAT_VERSION)
         .u32(group.0)

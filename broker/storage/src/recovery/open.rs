@@ -15,7 +15,7 @@ use super::{
 use crate::core::{ActiveSegment, Counters, LogCore, first_segment, next_capacity};
 use crate::error::{IoContext, IoFailure, OpenError};
 use crate::fs::{FileSystem, OpenFile, make_folder, remove_if_there, remove_unfinished, sync_parent};
-use crate::index::{Entries, IndexedSegment, Reader, SealJob};
+use crate::index::{Entries, IndexedReader, IndexedSegment, SealJob};
 use crate::options::{Flush, LogOptions};
 use crate::preallocation::{Housekeeping, Preallocator, remove_preallocated};
 use crate::segment::{HEADER_BLOCK, index_path, segment_path};
@@ -65,7 +65,7 @@ impl LogCore {
         complete_prefix_truncation(&*fs, &folder, &base)?;
         remove_stray_indexes(&*fs, &folder)?;
         let before = *checkpoint.current();
-        let reader = Reader::new(Arc::clone(&fs));
+        let reader = IndexedReader::new(Arc::clone(&fs));
         let scan = scan_log(&reader, &folder, group, &base, before.durable, Trust::IndexFiles)?;
         let mut scan = scan.intact()?;
         cut_torn_tail(&scan, &mut checkpoint)?;
@@ -142,7 +142,7 @@ impl LogCore {
 }
 
 /// Complete segments without an intact index file.
-fn unsealed(reader: &Reader, tail: &LogTail) -> Vec<SealJob> {
+fn unsealed(reader: &IndexedReader, tail: &LogTail) -> Vec<SealJob> {
     let index = reader.index().read();
     let complete = index.segments().split_last().map_or(&[][..], |(_, complete)| complete);
     complete.iter().filter_map(|segment| SealJob::new(segment, tail, reader)).collect()

@@ -21,7 +21,7 @@ use super::{LogBase, SegmentScanner};
 use crate::error::{Damage, IoContext, IoFailure, OpenError};
 use crate::extent::Extent;
 use crate::fs::{FileSystem, OpenFile};
-use crate::index::{Entries, Entry, IndexedSegment, Reader, SealedIndex, SealedSummary, read_sealed};
+use crate::index::{Entries, Entry, IndexedReader, IndexedSegment, SealedIndex, SealedSummary, read_sealed};
 use crate::segment::{HEADER_BLOCK, SegmentHeader, WriteHeader, parse_segment_name, segment_path};
 use crate::stopped::Stopped;
 use crate::tail::{EpochStart, LogTail};
@@ -120,7 +120,7 @@ pub(crate) fn list_segments(fs: &dyn FileSystem, folder: &Path) -> Result<Vec<Lo
 /// Scans all segments of a log that starts after `base`, without changing anything. `durable` comes from the
 /// checkpoint.
 pub(crate) fn scan_log(
-    reader: &Reader,
+    reader: &IndexedReader,
     folder: &Path,
     group: GroupId,
     base: &LogBase,
@@ -169,7 +169,7 @@ impl Scan {
     #[allow(clippy::too_many_arguments, reason = "what is known of a segment before it is read")]
     fn segment(
         &mut self,
-        reader: &Reader,
+        reader: &IndexedReader,
         file: OpenFile,
         base: LogPosition,
         next: Option<LogPosition>,

@@ -13,7 +13,7 @@ use mainstay_record::{EntryId, LogIndex, LogPosition};
 use super::{QuarantineFile, complete_prefix_truncation, complete_reset};
 use crate::error::{IoContext, IoFailure, OpenError, is_full};
 use crate::fs::{FileSystem, OpenFile, make_folder, remove_if_there, replace_file, sync_parent};
-use crate::index::Reader;
+use crate::index::IndexedReader;
 use crate::options::LogOptions;
 use crate::recovery::{
     Checkpoint, CheckpointFile, FoundDamage, LogBase, PendingTruncation, Scan, StoredBase, Trust,
@@ -86,7 +86,7 @@ pub(crate) fn move_suffix(
     };
     complete_truncation(mover.fs, &mover.log, &mut checkpoint)?;
     complete_prefix_truncation(mover.fs, &mover.log, &stored.base)?;
-    let reader = Reader::new(Arc::clone(fs));
+    let reader = IndexedReader::new(Arc::clone(fs));
     let durable = checkpoint.current().durable;
     let scan = scan_log(&reader, &mover.log, options.group, &stored.base, durable, Trust::Nothing)?;
     match &scan.damage {

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use mainstay_record::{Batch, EntryId, Epoch, GroupId, LogIndex};
 
 use crate::error::{IoContext, IoFailure, LogError, OpenError};
-use crate::fields::{Fields, checksum_matches, u32_at, u64_at};
+use crate::fields::{FieldWriter, checksum_matches, u32_at, u64_at};
 use crate::fs::{FileSystem, OpenFile, remove_if_there, sync_parent, temporary};
-use crate::index::Reader;
+use crate::index::IndexedReader;
 use crate::segment::FORMAT_VERSION;
 
 const MAGIC: [u8; 8] = *b"MSTQUARA";
@@ -46,7 +46,7 @@ impl QuarantineFile {
         fs: &dyn FileSystem,
         folder: &Path,
         group: GroupId,
-        reader: &Reader,
+        reader: &IndexedReader,
         keep: LogIndex,
         last: LogIndex,
     ) -> Result<Vec<Self>, LogError> {
@@ -72,7 +72,7 @@ impl QuarantineFile {
         fs: &dyn FileSystem,
         folder: &Path,
         group: GroupId,
-        reader: &Reader,
+        reader: &IndexedReader,
         (mut next, last): (LogIndex, LogIndex),
     ) -> Result<Self, LogError> {
         let first = reader.read_one(next)?;
@@ -98,7 +98,7 @@ impl QuarantineFile {
     }
 
     fn header(&self, group: GroupId) -> [u8; HEADER_LEN] {
-        Fields::new()
+        FieldWriter::new()
             .put(&MAGIC)
             .u32(FORMAT_VERSION)
             .u32(group.0)

@@ -10,7 +10,7 @@ use crate::recovery::LogBase;
 
 /// A command for the writer.
 #[derive(Debug)]
-pub(crate) enum Command {
+pub(crate) enum WriterCommand {
     Append(Vec<Batch>),
     Truncate(LogIndex, TailFate),
     TruncatePrefix(LogIndex),
@@ -22,23 +22,27 @@ pub(crate) enum Command {
     Repair(Batch, Sender<Result<(), RepairError>>),
 }
 
-impl Command {
+impl WriterCommand {
     pub(crate) const fn is_reset(&self) -> bool {
         matches!(self, Self::Reset(..))
     }
 }
 
 /// Takes the first truncation of the prefix out of some commands, unless a reset comes before it.
-pub(crate) fn take_prefix_truncation(commands: &mut Vec<Command>) -> Option<LogIndex> {
-    let decides = |command: &Command| matches!(command, Command::TruncatePrefix(_) | Command::Reset(..));
+pub(crate) fn take_prefix_truncation(commands: &mut Vec<WriterCommand>) -> Option<LogIndex> {
+    let decides = |command: &WriterCommand| {
+        matches!(command, WriterCommand::TruncatePrefix(_) | WriterCommand::Reset(..))
+    };
     let at = commands.iter().position(decides)?;
-    let Command::TruncatePrefix(through) = commands[at] else { return None };
+    let WriterCommand::TruncatePrefix(through) = commands[at] else { return None };
     commands.remove(at);
     Some(through)
 }
 
 /// The last batch that survives all truncations of the tail among some commands. `None` if there are none.
-pub(crate) fn last_kept(commands: &[Command]) -> Option<LogIndex> {
-    let keep = |command: &Command| if let Command::Truncate(keep, _) = command { Some(*keep) } else { None };
+pub(crate) fn last_kept(commands: &[WriterCommand]) -> Option<LogIndex> {
+    let keep = |command: &WriterCommand| {
+        if let WriterCommand::Truncate(keep, _) = command { Some(*keep) } else { None }
+    };
     commands.iter().filter_map(keep).min()
 }

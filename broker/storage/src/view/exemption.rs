@@ -4,10 +4,10 @@
 
 use mainstay_record::LogIndex;
 
-use super::View;
+use super::LogView;
 use crate::extent::Extent;
 
-impl View {
+impl LogView {
     pub(crate) fn exempt_from_quarantine(&self, leader_log: Extent) {
         self.state.lock().exempt = Some(leader_log);
     }

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use mainstay_record::{Batch, LogIndex, LogPosition, TailFate};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-pub(crate) use self::command::{Command, last_kept, take_prefix_truncation};
+pub(crate) use self::command::{WriterCommand, last_kept, take_prefix_truncation};
 use self::read_cache::ReadCache;
-use self::state::State;
+use self::state::ViewState;
 use crate::error::{LogError, ReadError};
 use crate::extent::Extent;
-use crate::index::{Reader, SegmentInfo};
+use crate::index::{IndexedReader, SegmentInfo};
 use crate::recovery::LogBase;
 use crate::tail::LogTail;
 use crate::truncation::QuarantineFile;
@@ -42,7 +42,7 @@ pub(crate) enum Ending {
 
 /// The writer's next step.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum WriterStep {
     /// Execute the commands that were handed over. The batches among them belong to this generation and the following
     /// ones.
     Commands(Generation),
@@ -74,28 +74,28 @@ impl Generation {
 
 /// Batches that were appended but not written yet.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Backlog {
+pub(crate) struct WriteBacklog {
     pub(crate) batches: u64,
     pub(crate) bytes: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct View {
-    state: Mutex<State>,
+pub(crate) struct LogView {
+    state: Mutex<ViewState>,
     work: Condvar,
-    reader: Reader,
+    reader: IndexedReader,
     read_cache: ReadCache,
     cache_bytes: usize,
 }
 
-impl View {
+impl LogView {
     pub(crate) fn new(
         tail: LogTail,
         quarantined: Vec<QuarantineFile>,
-        reader: Reader,
+        reader: IndexedReader,
         cache_bytes: usize,
     ) -> Self {
-        let state = State {
+        let state = ViewState {
             written: tail.last().index,
             tail,
             recent: VecDeque::new(),
@@ -103,7 +103,7 @@ impl View {
             generation: Generation(0),
             queue: Vec::new(),
             queue_from: Generation(0),
-            queued: Backlog::default(),
+            queued: WriteBacklog::default(),
             quarantined,
             dismissed: Vec::new(),
             exempt: None,
@@ -130,7 +130,7 @@ impl View {
             state.recent_bytes += batch.bytes().len();
             state.recent.push_back(batch.clone());
         }
-        state.queue.push(Command::Append(batches));
+        state.queue.push(WriterCommand::Append(batches));
         state.evict(self.cache_bytes);
         self.wake(state);
     }
@@ -145,7 +145,7 @@ impl View {
             Ok(end) => {
                 state.truncate(keep, end);
                 self.read_cache.clear();
-                state.queue.push(Command::Truncate(keep, fate));
+                state.queue.push(WriterCommand::Truncate(keep, fate));
             }
             Err(error) => state.fail(error),
         }
@@ -153,7 +153,7 @@ impl View {
     }
 
     /// Accesses the disk if the batch lies in a complete segment. Truncations hardly ever reach that far.
-    fn end_of(&self, state: &State, index: LogIndex) -> Result<LogPosition, LogError> {
+    fn end_of(&self, state: &ViewState, index: LogIndex) -> Result<LogPosition, LogError> {
         let (base, last) = (state.tail.base(), state.tail.last());
         if index > last.index {
             return Err(LogError::TruncateBeyondEnd { keep: index, last });
@@ -169,7 +169,7 @@ impl View {
     }
 
     /// Queues a command that does not change what callers see. Returns false after the log has ended.
-    pub(crate) fn enqueue(&self, command: Command) -> bool {
+    pub(crate) fn enqueue(&self, command: WriterCommand) -> bool {
         let mut state = self.state.lock();
         let open = state.is_open();
         if open {
@@ -198,7 +198,7 @@ impl View {
             state.reset(&base);
             state.exempt = None;
             self.read_cache.clear();
-            state.queue.push(Command::Reset(Box::new(base), quarantine_after));
+            state.queue.push(WriterCommand::Reset(Box::new(base), quarantine_after));
         } else {
             state.fail(LogError::InconsistentBase { last: base.last });
         }
@@ -227,7 +227,7 @@ impl View {
         Ok(state.tail.base_through(last, header.end_position(), header.timestamp))
     }
 
-    fn wake(&self, state: MutexGuard<'_, State>) {
+    fn wake(&self, state: MutexGuard<'_, ViewState>) {
         drop(state);
         self.work.notify_one();
     }
@@ -280,7 +280,7 @@ impl View {
         state.cached(index).cloned().or_else(|| self.read_cache.get(index))
     }
 
-    pub(crate) const fn reader(&self) -> &Reader {
+    pub(crate) const fn reader(&self) -> &IndexedReader {
         &self.reader
     }
 
@@ -302,7 +302,7 @@ impl View {
         self.state.lock().quarantined = files.to_vec();
     }
 
-    pub(crate) fn backlog(&self) -> Backlog {
+    pub(crate) fn backlog(&self) -> WriteBacklog {
         self.state.lock().queued
     }
 
@@ -326,12 +326,16 @@ impl View {
     }
 
     /// Like [`Self::next`], without waiting.
-    pub(crate) fn take(&self, commands: &mut Vec<Command>, flush_due: Option<Instant>) -> Option<Next> {
+    pub(crate) fn take(
+        &self,
+        commands: &mut Vec<WriterCommand>,
+        flush_due: Option<Instant>,
+    ) -> Option<WriterStep> {
         self.state.lock().next(commands, flush_due)
     }
 
     /// Waits for something to do, and moves all queued commands into the empty `commands`.
-    pub(crate) fn next(&self, commands: &mut Vec<Command>, flush_due: Option<Instant>) -> Next {
+    pub(crate) fn next(&self, commands: &mut Vec<WriterCommand>, flush_due: Option<Instant>) -> WriterStep {
         let mut state = self.state.lock();
         loop {
             if let Some(next) = state.next(commands, flush_due) {
@@ -341,7 +345,7 @@ impl View {
             let until = flush_due.map_or(idle_until, |due| due.min(idle_until));
             let waited = self.work.wait_until(&mut state, until).timed_out();
             if waited && flush_due.is_none_or(|due| due > Instant::now()) {
-                return Next::Idle;
+                return WriterStep::Idle;
             }
         }
     }
@@ -362,13 +366,13 @@ impl View {
     }
 
     /// Drops queued commands for which `keeps` returns false.
-    pub(crate) fn retain_commands(&self, keeps: impl Fn(&Command) -> bool) {
+    pub(crate) fn retain_commands(&self, keeps: impl Fn(&WriterCommand) -> bool) {
         self.state.lock().queue.retain(keeps);
     }
 
     /// Whether a reset is queued.
     pub(crate) fn has_reset(&self) -> bool {
-        self.state.lock().queue.iter().any(Command::is_reset)
+        self.state.lock().queue.iter().any(WriterCommand::is_reset)
     }
 
     /// Waits briefly for disk space, or for a command that may free some.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use mainstay_record::{Batch, LogIndex, LogPosition};
 
-use super::{Backlog, Command, Ending, Generation, Next};
+use super::{Ending, Generation, WriteBacklog, WriterCommand, WriterStep};
 use crate::error::{LogError, ReadError};
 use crate::extent::Extent;
 use crate::recovery::LogBase;
@@ -15,7 +15,7 @@ use crate::tail::LogTail;
 use crate::truncation::QuarantineFile;
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct ViewState {
     pub(super) tail: LogTail,
     /// The newest batches without a gap, up to the last one.
     pub(super) recent: VecDeque<Batch>,
@@ -23,10 +23,10 @@ pub(super) struct State {
     /// The last batch that is on the disk with its current content.
     pub(super) written: LogIndex,
     pub(super) generation: Generation,
-    pub(super) queue: Vec<Command>,
+    pub(super) queue: Vec<WriterCommand>,
     /// Generation of the first command in the queue.
     pub(super) queue_from: Generation,
-    pub(super) queued: Backlog,
+    pub(super) queued: WriteBacklog,
     pub(super) quarantined: Vec<QuarantineFile>,
     /// Quarantine files that are no longer listed.
     pub(super) dismissed: Vec<PathBuf>,
@@ -36,24 +36,28 @@ pub(super) struct State {
     pub(super) failed: Option<Arc<LogError>>,
 }
 
-impl State {
+impl ViewState {
     /// The next work of the writer, if there is any. Moves all queued commands into the empty `commands`.
-    pub(super) fn next(&mut self, commands: &mut Vec<Command>, flush_due: Option<Instant>) -> Option<Next> {
+    pub(super) fn next(
+        &mut self,
+        commands: &mut Vec<WriterCommand>,
+        flush_due: Option<Instant>,
+    ) -> Option<WriterStep> {
         if let Some(failed) = &self.failed {
-            return Some(Next::Failed(Arc::clone(failed)));
+            return Some(WriterStep::Failed(Arc::clone(failed)));
         }
         if self.ending == Some(Ending::Abandon) {
-            return Some(Next::End(Ending::Abandon));
+            return Some(WriterStep::End(Ending::Abandon));
         }
         if flush_due.is_some_and(|due| due <= Instant::now()) {
-            return Some(Next::FlushDue);
+            return Some(WriterStep::FlushDue);
         }
         if !self.queue.is_empty() {
             std::mem::swap(&mut self.queue, commands);
             let from = std::mem::replace(&mut self.queue_from, self.generation);
-            return Some(Next::Commands(from));
+            return Some(WriterStep::Commands(from));
         }
-        self.ending.map(Next::End)
+        self.ending.map(WriterStep::End)
     }
 
     pub(super) const fn is_open(&self) -> bool {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use mainstay_broker::{Addresses, Broker, Ports};
+use mainstay_broker::{BoundAddresses, Broker, Ports};
 use mainstay_node::config::{Config, Listen};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -72,7 +72,7 @@ pub(crate) fn closed_pipe() -> PipeWriter {
 
 pub(crate) struct Server {
     broker: Broker,
-    pub(crate) addresses: Addresses,
+    pub(crate) addresses: BoundAddresses,
     folder: TempDir,
 }
 

@@ -30,7 +30,7 @@ pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
             copies.chunk_by(|one, other| one.id == other.id).map(|same| (same[0].id, same)).collect();
         for id in view.sends.keys() {
             let copies = by_id.get(id).copied().unwrap_or_default();
-            let message = Message { name, group, options, id, copies };
+            let message = ReceivedSend { name, group, options, id, copies };
             report.violations.extend(copies.iter().filter_map(|copy| message.wrong_attempt(copy)));
             report.violations.extend(message.wrong_dead_letter());
             report.violations.extend(message.abandoned());
@@ -42,7 +42,7 @@ pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
 }
 
 /// One send, with all of its copies that a group received.
-struct Message<'a> {
+struct ReceivedSend<'a> {
     name: &'a str,
     group: &'a GroupView<'a>,
     options: &'a Options,
@@ -50,7 +50,7 @@ struct Message<'a> {
     copies: &'a [StoredCopy<'a>],
 }
 
-impl<'a> Message<'a> {
+impl<'a> ReceivedSend<'a> {
     /// Only the first delivery of a copy shows what the broker has counted.
     fn wrong_attempt(&self, copy: &StoredCopy<'_>) -> Option<Violation> {
         let first = copy.deliveries.first()?;

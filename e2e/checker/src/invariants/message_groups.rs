@@ -122,7 +122,7 @@ pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report
                 .messages
                 .iter()
                 .map(|(offset, id)| rules.message(id, copies.get(&(*id, *offset))));
-            let messages: Vec<Message<'_, '_>> = messages.collect();
+            let messages: Vec<OrderedMessage<'_, '_>> = messages.collect();
             let found = rules.out_of_order(&messages);
             // A delivery out of order often means a second holder, too. One violation is enough.
             let found =
@@ -152,7 +152,7 @@ fn message_groups<'a>(view: &TopicView<'a>) -> BTreeMap<&'a str, MessageGroup<'a
 }
 
 /// A message of a message group, as one consumer group saw it.
-struct Message<'m, 'a> {
+struct OrderedMessage<'m, 'a> {
     id: &'m str,
     /// The earliest moment at which it may have been settled. `None` if it was certainly never settled.
     settled: Option<Moment>,
@@ -160,7 +160,7 @@ struct Message<'m, 'a> {
     copy: Option<&'m StoredCopy<'a>>,
 }
 
-impl Message<'_, '_> {
+impl OrderedMessage<'_, '_> {
     fn may_be_settled(&self, by: Moment) -> bool {
         self.settled.is_some_and(|settled| settled <= by)
     }
@@ -179,9 +179,9 @@ struct OrderRules<'j> {
 }
 
 impl OrderRules<'_> {
-    fn message<'m, 'a>(&self, id: &'m str, copy: Option<&'m StoredCopy<'a>>) -> Message<'m, 'a> {
+    fn message<'m, 'a>(&self, id: &'m str, copy: Option<&'m StoredCopy<'a>>) -> OrderedMessage<'m, 'a> {
         let deliveries = copy.map_or(&[][..], |copy| &copy.deliveries);
-        Message { id, settled: self.settled(id, copy), deliveries, copy }
+        OrderedMessage { id, settled: self.settled(id, copy), deliveries, copy }
     }
 
     fn settled(&self, id: &str, copy: Option<&StoredCopy<'_>>) -> Option<Moment> {
@@ -206,7 +206,7 @@ impl OrderRules<'_> {
     }
 
     /// Finds messages that were delivered before an earlier message of the group was settled, and not together with it.
-    fn out_of_order(&self, messages: &[Message<'_, '_>]) -> Vec<Violation> {
+    fn out_of_order(&self, messages: &[OrderedMessage<'_, '_>]) -> Vec<Violation> {
         let mut found = Vec::new();
         let mut reported = BTreeSet::new();
         let mut latest_settled = Some(Moment(0));
@@ -242,14 +242,14 @@ impl OrderRules<'_> {
     }
 
     /// Finds a consumer that received a message of the group while another consumer held one.
-    fn two_holders(&self, messages: &[Message<'_, '_>]) -> Option<Violation> {
-        let mut all: Vec<(&Message<'_, '_>, &Delivered<'_>)> = messages
+    fn two_holders(&self, messages: &[OrderedMessage<'_, '_>]) -> Option<Violation> {
+        let mut all: Vec<(&OrderedMessage<'_, '_>, &Delivered<'_>)> = messages
             .iter()
             .flat_map(|message| message.deliveries.iter().map(move |delivered| (message, delivered)))
             .filter(|(_, delivered)| delivered.receive.is_some())
             .collect();
         all.sort_by_key(|(_, delivered)| delivered.delivery.at);
-        let mut held: Vec<(&Message<'_, '_>, &Delivered<'_>, Moment)> = Vec::new();
+        let mut held: Vec<(&OrderedMessage<'_, '_>, &Delivered<'_>, Moment)> = Vec::new();
         for (message, delivered) in all {
             let now = delivered.delivery.at;
             held.retain(|(holding, _, until)| *until > now && !holding.may_be_settled(now));
@@ -275,7 +275,7 @@ impl OrderRules<'_> {
     }
 
     /// How long the message is certainly invisible to other consumers.
-    fn held_until(&self, message: &Message<'_, '_>, delivered: &Delivered<'_>) -> Option<Moment> {
+    fn held_until(&self, message: &OrderedMessage<'_, '_>, delivered: &Delivered<'_>) -> Option<Moment> {
         let from = delivered.receive?.invoked;
         let copy = message.copy?;
         let changed = copy.changes.iter().any(|changed| changed.change.call.invoked >= delivered.delivery.at);
@@ -285,7 +285,7 @@ impl OrderRules<'_> {
 }
 
 /// Whether this delivery of a later message came before the earlier message was settled.
-fn is_too_early(delivered: &Delivered<'_>, earlier: &Message<'_, '_>) -> bool {
+fn is_too_early(delivered: &Delivered<'_>, earlier: &OrderedMessage<'_, '_>) -> bool {
     let by = delivered.delivery.at;
     let Some(receive_id) = delivered.receive_id else {
         // A push consumer gets its messages one after the other, whichever receive brought them.

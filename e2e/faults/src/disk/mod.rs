@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 
 pub(crate) use content::{PAGE, UnsyncedPages};
-pub(crate) use tree::{Counts, FsyncMode};
+pub(crate) use tree::{DiskCounts, FsyncMode};
 
 use tree::Tree;
 
@@ -87,7 +87,7 @@ impl Disk {
         self.tree.lock().lose_power(rng)
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> DiskCounts {
         self.tree.lock().counts
     }
 }

@@ -15,7 +15,7 @@ use fuser::{
 use parking_lot::Mutex;
 
 use super::content::PAGE;
-use super::tree::{Inode, Kind, Tree};
+use super::tree::{Inode, NodeKind, Tree};
 
 const NO_CACHING: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
@@ -37,8 +37,8 @@ impl Mount {
     fn attributes(&self, inode: Inode) -> Result<FileAttr, Errno> {
         let (kind, length) = self.tree.lock().describe(inode).map_err(to_errno)?;
         let (kind, perm) = match kind {
-            Kind::Folder => (FileType::Directory, 0o755),
-            Kind::File => (FileType::RegularFile, 0o644),
+            NodeKind::Folder => (FileType::Directory, 0o755),
+            NodeKind::File => (FileType::RegularFile, 0o644),
         };
         Ok(FileAttr {
             ino: INodeNo(inode),
@@ -133,7 +133,7 @@ impl Filesystem for Mount {
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
-        let made = self.tree.lock().create(parent.0, name, Kind::Folder);
+        let made = self.tree.lock().create(parent.0, name, NodeKind::Folder);
         self.reply_entry(made, reply);
     }
 
@@ -168,7 +168,7 @@ impl Filesystem for Mount {
         _flags: i32,
         reply: ReplyCreate,
     ) {
-        let made = self.tree.lock().create(parent.0, name, Kind::File);
+        let made = self.tree.lock().create(parent.0, name, NodeKind::File);
         match made.map_err(to_errno).and_then(|inode| Ok((inode, self.attributes(inode)?))) {
             Ok((inode, attributes)) => {
                 self.tree.lock().opened(inode);
@@ -267,8 +267,8 @@ impl Filesystem for Mount {
             Ok(names) => {
                 for (at, (name, inode, kind)) in names.into_iter().enumerate().skip(offset as usize) {
                     let kind = match kind {
-                        Kind::Folder => FileType::Directory,
-                        Kind::File => FileType::RegularFile,
+                        NodeKind::Folder => FileType::Directory,
+                        NodeKind::File => FileType::RegularFile,
                     };
                     if reply.add(INodeNo(inode), at as u64 + 1, kind, name) {
                         break;

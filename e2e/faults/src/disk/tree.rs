@@ -45,7 +45,7 @@ pub(crate) struct Faults {
 
 /// How often certain things happened.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Counts {
+pub(crate) struct DiskCounts {
     pub(crate) syncs: u64,
     pub(crate) failed_syncs: u64,
     pub(crate) failed_writes: u64,
@@ -66,7 +66,7 @@ impl Node {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum NodeKind {
     Folder,
     File,
 }
@@ -78,7 +78,7 @@ pub(crate) struct Tree {
     next: Inode,
     open: BTreeMap<Inode, u32>,
     pub(crate) faults: Faults,
-    pub(crate) counts: Counts,
+    pub(crate) counts: DiskCounts,
 }
 
 type FsResult<T> = Result<T, Errno>;
@@ -95,7 +95,7 @@ impl Tree {
                 delay: Duration::ZERO,
                 capacity: capacity / PAGE,
             },
-            counts: Counts::default(),
+            counts: DiskCounts::default(),
         }
     }
 
@@ -104,19 +104,19 @@ impl Tree {
     }
 
     /// Kind and length of a file or folder.
-    pub(crate) fn describe(&self, inode: Inode) -> FsResult<(Kind, u64)> {
+    pub(crate) fn describe(&self, inode: Inode) -> FsResult<(NodeKind, u64)> {
         match self.nodes.get(&inode).ok_or(Errno::ENOENT)? {
-            Node::Folder { .. } => Ok((Kind::Folder, 0)),
-            Node::File(content) => Ok((Kind::File, content.length())),
+            Node::Folder { .. } => Ok((NodeKind::Folder, 0)),
+            Node::File(content) => Ok((NodeKind::File, content.length())),
         }
     }
 
-    pub(crate) fn list(&self, folder: Inode) -> FsResult<Vec<(OsString, Inode, Kind)>> {
+    pub(crate) fn list(&self, folder: Inode) -> FsResult<Vec<(OsString, Inode, NodeKind)>> {
         let names = self.names(folder)?.iter();
         names.map(|(name, inode)| Ok((name.clone(), *inode, self.describe(*inode)?.0))).collect()
     }
 
-    pub(crate) fn create(&mut self, folder: Inode, name: &OsStr, kind: Kind) -> FsResult<Inode> {
+    pub(crate) fn create(&mut self, folder: Inode, name: &OsStr, kind: NodeKind) -> FsResult<Inode> {
         if self.faults.fail_writes {
             self.counts.failed_writes += 1;
             return Err(Errno::EIO);
@@ -129,8 +129,8 @@ impl Tree {
         names.insert(name.to_owned(), inode);
         self.next += 1;
         let node = match kind {
-            Kind::Folder => Node::folder(),
-            Kind::File => Node::File(Content::new()),
+            NodeKind::Folder => Node::folder(),
+            NodeKind::File => Node::File(Content::new()),
         };
         self.nodes.insert(inode, node);
         Ok(inode)

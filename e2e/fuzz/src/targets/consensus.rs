@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstay_consensus::{
-    Action, Append, AppendHeader, AppendResponse, Config, Core, Event, HardState, LogIntegrity, LogSummary,
-    Membership, Message, Mode, Moment, Order, TimeoutNow, Timing, VoteRequest, VoteResponse,
+    Action, Append, AppendHeader, AppendResponse, Core, CoreConfig, Event, HardState, LogIntegrity,
+    LogSummary, Membership, Message, Mode, Moment, Order, TimeoutNow, Timing, VoteRequest, VoteResponse,
 };
 use mainstay_node::fuzzing;
 use mainstay_record::{
@@ -95,7 +95,8 @@ struct TestCore {
 
 impl TestCore {
     fn new(mode: Mode, persist_at_once: bool) -> Self {
-        let config = Config { node: node(1), timing: Timing::default(), seed: 1, max_inflight_batches: 64 };
+        let config =
+            CoreConfig { node: node(1), timing: Timing::default(), seed: 1, max_inflight_batches: 64 };
         let log = LogSummary {
             base: EntryId::ZERO,
             last: EntryId::ZERO,

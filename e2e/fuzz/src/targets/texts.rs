@@ -7,7 +7,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstay_grpc::fuzzing;
-use mainstay_messaging::sql::{Expression, Properties, SqlError, SqlProblem};
+use mainstay_messaging::sql::{Properties, SqlError, SqlExpression, SqlProblem};
 use mainstay_messaging::{
     Command, Grant, GroupName, Outcome, PublishTarget, RecallHandle, ReceiptHandle, Rights, State, TopicName,
     TransactionId, UserName, UserSecret,
@@ -182,17 +182,17 @@ pub(super) fn sql(bytes: &[u8]) {
     let text = text(bytes);
     let (properties, expression) = text.split_once('\n').unwrap_or(("", &text));
     let properties = Words(properties.split(' ').collect());
-    match Expression::parse(expression) {
+    match SqlExpression::parse(expression) {
         Ok(parsed) => {
             let matches = parsed.matches(&properties);
-            match Expression::parse(&format!(" (\t{expression}\n) ")) {
+            match SqlExpression::parse(&format!(" (\t{expression}\n) ")) {
                 Ok(other) => assert_eq!(other.matches(&properties), matches, "{expression}"),
                 Err(SqlError {
                     problem: SqlProblem::TooLong { .. } | SqlProblem::TooDeep { .. }, ..
                 }) => {}
                 Err(error) => panic!("in parentheses: {error}: {expression}"),
             }
-            if let Ok(not) = Expression::parse(&format!("NOT (\n{expression}\n)")) {
+            if let Ok(not) = SqlExpression::parse(&format!("NOT (\n{expression}\n)")) {
                 assert!(!(matches && not.matches(&properties)), "{expression} and its contrary");
             }
             for name in properties.0.iter().step_by(2) {

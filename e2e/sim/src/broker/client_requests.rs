@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstay_consensus::Moment;
 use mainstay_messaging::classic::TopicQueue;
-use mainstay_messaging::sql::Expression;
+use mainstay_messaging::sql::SqlExpression;
 use mainstay_messaging::{
     Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, QueueOffset, Receive, TopicName,
 };
@@ -203,9 +203,11 @@ fn take_sql_filter(receive: &mut Receive, plan: &Plan) -> Option<PropertyFilter>
     let expression = match &receive.filter {
         // With slower evaluations, they could not keep up with the producers.
         Filter::All if reads_fail && plan.job_time <= 20 * crate::time::MILLI => {
-            Expression::parse("unknown IS NULL")
+            SqlExpression::parse("unknown IS NULL")
         }
-        Filter::Tags(tags) if !reads_fail => Expression::parse(&format!("TAGS IN ('{}')", tags.join("', '"))),
+        Filter::Tags(tags) if !reads_fail => {
+            SqlExpression::parse(&format!("TAGS IN ('{}')", tags.join("', '")))
+        }
         _ => return None,
     };
     let expression = expression.unwrap_or_else(|error| panic!("{error}"));

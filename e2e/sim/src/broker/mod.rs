@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use mainstay_consensus::{Message, Moment};
 use mainstay_messaging::{Revision, TransactionId};
-use mainstay_operator::group::host::{Answer, BrokerRequest, CallError};
+use mainstay_operator::group::host::{BrokerRequest, HostError, HostResponse};
 use mainstay_record::{NodeId, Timestamp};
 use mainstay_replica::{Clock as _, Input as ReplicaInput, Inputs, Job, PeerHealth, ReadHandle, Replica};
 use mainstay_storage::{DataFolder, LogEvent};
@@ -85,7 +85,7 @@ pub(crate) enum Effect {
     },
     Control {
         call: RequestId,
-        reply: Result<Answer, CallError>,
+        reply: Result<HostResponse, HostError>,
     },
     /// An fdatasync has started. The world ends it with [`Input::SyncEnded`].
     SyncStarted,

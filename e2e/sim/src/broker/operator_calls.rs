@@ -1,11 +1,11 @@
 //! Status requests and orders of the operator.
 
 use mainstay_consensus::{Event, MemberKind, Membership, Mode, Moment, Order};
-use mainstay_crds::cluster::Mode as SpecMode;
+use mainstay_crds::cluster::SpecMode;
 use mainstay_crds::group::OrderKind;
 use mainstay_operator::group::decide::action::{MembershipChange, NewMode};
 use mainstay_operator::group::decide::observed as operator;
-use mainstay_operator::group::host::{Answer, BrokerRequest, CallError};
+use mainstay_operator::group::host::{BrokerRequest, HostError, HostResponse};
 use mainstay_record::{DiskState, Epoch, NodeId};
 use mainstay_replica::{
     Clock, GroupView, Input as ReplicaInput, ModeKind, OrderError, RequestedMembership,
@@ -65,7 +65,7 @@ impl Broker {
             }
             BrokerRequest::SetAddresses(_) => {
                 // Simulated brokers reach each other without addresses.
-                context.effects.push(Effect::Control { call, reply: Ok(Answer::Done) });
+                context.effects.push(Effect::Control { call, reply: Ok(HostResponse::Done) });
                 return;
             }
             BrokerRequest::ChangeMembership(MembershipChange { version, voters, mode }) => {
@@ -91,7 +91,7 @@ impl Broker {
                 self.operator_calls.0.push((call, Waiting::Order(answer, effect)));
             }
             Err(why) => {
-                context.effects.push(Effect::Control { call, reply: Err(CallError::Failed(why)) });
+                context.effects.push(Effect::Control { call, reply: Err(HostError::Failed(why)) });
             }
         }
     }
@@ -132,13 +132,15 @@ impl Broker {
                 Waiting::Status(answer) => answer.try_recv().map(|status| {
                     let disk = self.reader.log.metrics_at(self.host.instant()).disk_state();
                     let (view, tails) = (self.reader.view.borrow(), self.reader.log.quarantined());
-                    Ok(Answer::Report(Box::new(report(&status, &view, disk, &tails))))
+                    Ok(HostResponse::Report(Box::new(report(&status, &view, disk, &tails))))
                 }),
                 Waiting::Order(answer, effect) => answer.try_recv().map(|answered| {
                     if answered.is_ok() {
                         tell_oracle(*effect, context);
                     }
-                    answered.map(|()| Answer::Done).map_err(|error| CallError::Failed(error.to_string()))
+                    answered
+                        .map(|()| HostResponse::Done)
+                        .map_err(|error| HostError::Failed(error.to_string()))
                 }),
             };
             match reply {

@@ -8,7 +8,7 @@ use mainstay_messaging::{
 };
 
 use super::groups::Group;
-use super::{Connection, Context, Input, PAUSE, group, topic, topic_name};
+use super::{ClientContext, ClientInput, Connection, PAUSE, group, topic, topic_name};
 use crate::plan::Plan;
 use crate::time::SECOND;
 use crate::wire::Reply;
@@ -42,8 +42,8 @@ impl Admin {
         Self { connection: Connection::default(), commands, at: 0, stopped: false }
     }
 
-    pub(super) fn take(&mut self, input: Input, context: &mut Context<'_>) {
-        if matches!(input, Input::Wake) {
+    pub(super) fn take(&mut self, input: ClientInput, context: &mut ClientContext<'_>) {
+        if matches!(input, ClientInput::Wake) {
             if self.connection.pending.is_none() && !self.stopped {
                 let command = self.commands[self.at].clone();
                 self.connection.send(command, 0, context);
@@ -56,7 +56,7 @@ impl Admin {
             self.at = (self.at + 1) % self.commands.len();
             pause = if self.at == 0 { ROUND_PAUSE } else { 0 };
         }
-        context.effects.push(super::Effect::Wake { after: pause });
+        context.effects.push(super::ClientEffect::Wake { after: pause });
     }
 }
 

@@ -9,7 +9,7 @@ use mainstay_messaging::{
     StartPosition, TopicKind, TopicName,
 };
 
-use super::{Connection, Context, Effect, Input, PAUSE, group, message, topic};
+use super::{ClientContext, ClientEffect, ClientInput, Connection, PAUSE, group, message, topic};
 use crate::time::{SECOND, time_of_day};
 use crate::wire::{Call, PullResult, Reply};
 
@@ -61,8 +61,8 @@ impl ClassicClient {
         format!("{}#{}", self.number, self.incarnation)
     }
 
-    pub(super) fn take(&mut self, input: Input, context: &mut Context<'_>) {
-        if matches!(input, Input::Wake) && !self.stopped {
+    pub(super) fn take(&mut self, input: ClientInput, context: &mut ClientContext<'_>) {
+        if matches!(input, ClientInput::Wake) && !self.stopped {
             if self.calls.is_empty() {
                 self.plan_turn(context);
             }
@@ -80,10 +80,10 @@ impl ClassicClient {
                 (true, false) => SECOND,
             };
         }
-        context.effects.push(Effect::Wake { after });
+        context.effects.push(ClientEffect::Wake { after });
     }
 
-    fn plan_turn(&mut self, context: &mut Context<'_>) {
+    fn plan_turn(&mut self, context: &mut ClientContext<'_>) {
         self.turn += 1;
         if !self.is_member {
             return self.join(context.plan.groups);
@@ -131,7 +131,7 @@ impl ClassicClient {
         self.is_member = true;
     }
 
-    fn answered(&mut self, call: Call, reply: Reply, context: &Context<'_>) {
+    fn answered(&mut self, call: Call, reply: Reply, context: &ClientContext<'_>) {
         match (call, reply) {
             (Call::Command(Command::Publish(message)), Reply::Done(Outcome::ClassicPublished { .. })) => {
                 self.acknowledged.insert(message.message_id);
@@ -148,7 +148,7 @@ impl ClassicClient {
         }
     }
 
-    fn consume(&mut self, queue: TopicQueue, pulled: PullResult, context: &Context<'_>) {
+    fn consume(&mut self, queue: TopicQueue, pulled: PullResult, context: &ClientContext<'_>) {
         // A delayed join may have brought an earlier id back. A real leader lets it expire.
         let (own, prefix) = (self.id(), format!("{}#", self.number));
         for client in pulled.members.iter().filter(|id| id.starts_with(&prefix) && **id != own) {

@@ -10,7 +10,10 @@ use mainstay_messaging::{
 };
 
 use super::groups::Subscribed;
-use super::{CLOCK, Connection, Context, Effect, Input, PAUSE, checksum, group, millis, moment, topic};
+use super::{
+    CLOCK, ClientContext, ClientEffect, ClientInput, Connection, PAUSE, checksum, group, millis, moment,
+    topic,
+};
 use crate::plan::Plan;
 use crate::time::{MILLI, SECOND, Time};
 use crate::wire::{ReceivedMessage, Reply};
@@ -103,11 +106,11 @@ impl Consumer {
         self.history.drained.is_some()
     }
 
-    pub(super) fn take(&mut self, input: Input, context: &mut Context<'_>) {
-        if matches!(input, Input::Wake) {
+    pub(super) fn take(&mut self, input: ClientInput, context: &mut ClientContext<'_>) {
+        if matches!(input, ClientInput::Wake) {
             if self.connection.pending.is_none() {
                 if self.paused {
-                    context.effects.push(Effect::Wake { after: PAUSE });
+                    context.effects.push(ClientEffect::Wake { after: PAUSE });
                 } else {
                     self.proceed(context);
                 }
@@ -124,10 +127,10 @@ impl Consumer {
             Some(Operation::Changing) => self.changed(reply, context),
             None => {}
         }
-        context.effects.push(Effect::Wake { after: pause + context.rng.between(0, 20 * MILLI) });
+        context.effects.push(ClientEffect::Wake { after: pause + context.rng.between(0, 20 * MILLI) });
     }
 
-    fn proceed(&mut self, context: &mut Context<'_>) {
+    fn proceed(&mut self, context: &mut ClientContext<'_>) {
         match &self.current {
             Some(Operation::Acknowledging { command, .. }) => {
                 let command = command.clone();
@@ -172,7 +175,7 @@ impl Consumer {
         self.receive(0, Box::new(Command::Receive(receive)), context);
     }
 
-    fn receive(&mut self, tries: u32, command: Box<Command>, context: &mut Context<'_>) {
+    fn receive(&mut self, tries: u32, command: Box<Command>, context: &mut ClientContext<'_>) {
         let call = Interval { invoked: moment(context.now), completed: None };
         self.history
             .receives
@@ -186,7 +189,7 @@ impl Consumer {
         reply: Option<Reply>,
         tries: u32,
         command: Box<Command>,
-        context: &mut Context<'_>,
+        context: &mut ClientContext<'_>,
     ) {
         let number = self.history.receives.len() - 1;
         let receive = &mut self.history.receives[number];
@@ -239,7 +242,7 @@ impl Consumer {
         how: Settlement,
         received: &ReceivedMessage,
         index: usize,
-        context: &mut Context<'_>,
+        context: &mut ClientContext<'_>,
     ) {
         self.history.acks.push(HistoryAck {
             how,
@@ -264,7 +267,7 @@ impl Consumer {
         reply: Option<Reply>,
         tries: u32,
         command: Box<Command>,
-        context: &mut Context<'_>,
+        context: &mut ClientContext<'_>,
     ) {
         // An earlier request may have taken effect.
         let refused = |why: String| if tries == 0 { Outcome::Failed(why) } else { Outcome::Unknown(why) };
@@ -290,7 +293,7 @@ impl Consumer {
         }
     }
 
-    fn change(&mut self, received: &ReceivedMessage, index: usize, context: &mut Context<'_>) {
+    fn change(&mut self, received: &ReceivedMessage, index: usize, context: &mut ClientContext<'_>) {
         let invisible_ms = context.rng.between(0, self.invisible_ms);
         self.history.changes.push(Change {
             id: self.history.deliveries[index].id.clone(),
@@ -312,7 +315,7 @@ impl Consumer {
         self.connection.send(command, 0, context);
     }
 
-    fn changed(&mut self, reply: Option<Reply>, context: &Context<'_>) {
+    fn changed(&mut self, reply: Option<Reply>, context: &ClientContext<'_>) {
         let Some(change) = self.history.changes.last_mut() else { return };
         change.call.completed = Some(moment(context.now));
         change.outcome = match reply {

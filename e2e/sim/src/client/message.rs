@@ -5,7 +5,7 @@ use mainstay_checker::{Interval, Kind, Outcome, Send};
 use mainstay_messaging::{Encoding, MessageKind, Publish, QueueId, Revision, Topic, TopicKind};
 use mainstay_record::Timestamp;
 
-use super::{Context, checksum, moment, topic, topic_name};
+use super::{ClientContext, checksum, moment, topic, topic_name};
 use crate::time::{MILLI, time_of_day};
 
 /// The number of message groups per topic.
@@ -19,7 +19,7 @@ pub(super) struct NewMessage {
 }
 
 /// Picks one of the message groups that belong to this broker group, with its queue.
-fn message_group(topic: &Topic, context: &mut Context<'_>) -> (String, QueueId) {
+fn message_group(topic: &Topic, context: &mut ClientContext<'_>) -> (String, QueueId) {
     let (group, groups) = (context.plan.group, context.plan.groups);
     let places =
         (0..).map(|number| format!("lane-{number}")).map(|name| (topic.queue_for(&name, groups), name));
@@ -39,7 +39,7 @@ pub(super) fn create(
     number: usize,
     topic_kind: TopicKind,
     body_factor: u64,
-    context: &mut Context<'_>,
+    context: &mut ClientContext<'_>,
 ) -> NewMessage {
     let length = (context.rng.pick(&[10, 100, 100, 1000, 4000]) * body_factor) as usize;
     let filler = b'a' + context.rng.below(26) as u8;

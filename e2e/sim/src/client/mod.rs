@@ -32,25 +32,25 @@ const PAUSE: Time = 100 * MILLI;
 const CLOCK: &str = "simulated";
 
 /// The environment of a client: what it may read, and where it puts its effects.
-pub(crate) struct Context<'a> {
+pub(crate) struct ClientContext<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) now: Time,
     pub(crate) rng: &'a mut Rng,
     pub(crate) nodes: usize,
     pub(crate) directory: &'a Directory,
     pub(crate) next_request: &'a mut u64,
-    pub(crate) effects: &'a mut Vec<Effect>,
+    pub(crate) effects: &'a mut Vec<ClientEffect>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Effect {
+pub(crate) enum ClientEffect {
     Send {
         node: usize,
         request: RequestId,
         call: Box<Call>,
         wait: Time,
     },
-    /// Asks for [`Input::Timeout`], unless the request is answered before.
+    /// Asks for [`ClientInput::Timeout`], unless the request is answered before.
     Timeout {
         request: RequestId,
         after: Time,
@@ -61,7 +61,7 @@ pub(crate) enum Effect {
 }
 
 #[derive(Debug)]
-pub(crate) enum Input {
+pub(crate) enum ClientInput {
     Wake,
     Reply {
         request: RequestId,
@@ -83,26 +83,26 @@ struct Connection {
 }
 
 impl Connection {
-    fn send(&mut self, command: Command, wait: Time, context: &mut Context<'_>) {
+    fn send(&mut self, command: Command, wait: Time, context: &mut ClientContext<'_>) {
         self.call(Call::Command(command), wait, context);
     }
 
-    fn call(&mut self, call: Call, wait: Time, context: &mut Context<'_>) {
+    fn call(&mut self, call: Call, wait: Time, context: &mut ClientContext<'_>) {
         *context.next_request += 1;
         let request = RequestId(*context.next_request);
         self.pending = Some(request);
         self.node %= context.nodes;
         let call = Box::new(call);
-        context.effects.push(Effect::Send { node: self.node, request, call, wait });
-        context.effects.push(Effect::Timeout { request, after: TIMEOUT + wait });
+        context.effects.push(ClientEffect::Send { node: self.node, request, call, wait });
+        context.effects.push(ClientEffect::Timeout { request, after: TIMEOUT + wait });
     }
 
     /// The reply to the pending request, or `Some(None)` after a timeout. `None` for all other inputs.
-    fn answer(&mut self, input: Input, context: &mut Context<'_>) -> Option<Option<Reply>> {
+    fn answer(&mut self, input: ClientInput, context: &mut ClientContext<'_>) -> Option<Option<Reply>> {
         let (request, reply) = match input {
-            Input::Wake | Input::Check { .. } => return None,
-            Input::Reply { request, reply } => (request, Some(reply)),
-            Input::Timeout(request) => (request, None),
+            ClientInput::Wake | ClientInput::Check { .. } => return None,
+            ClientInput::Reply { request, reply } => (request, Some(reply)),
+            ClientInput::Timeout(request) => (request, None),
         };
         if self.pending != Some(request) {
             return None;
@@ -154,7 +154,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    pub(crate) fn take(&mut self, input: Input, context: &mut Context<'_>) {
+    pub(crate) fn take(&mut self, input: ClientInput, context: &mut ClientContext<'_>) {
         match self {
             Self::Admin(admin) => admin.take(input, context),
             Self::Classic(client) => client.take(input, context),

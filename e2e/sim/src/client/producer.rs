@@ -18,7 +18,7 @@ use mainstay_messaging::{
 };
 
 use super::message::{self, NewMessage};
-use super::{CLOCK, Connection, Context, Effect, Input, PAUSE, moment, topic, topic_name};
+use super::{CLOCK, ClientContext, ClientEffect, ClientInput, Connection, PAUSE, moment, topic, topic_name};
 use crate::time::{SECOND, Time};
 use crate::wire::Reply;
 
@@ -114,13 +114,13 @@ impl Producer {
         send_id.strip_prefix(&*self.history.client.name).is_some_and(|rest| rest.starts_with('-'))
     }
 
-    pub(super) fn take(&mut self, input: Input, context: &mut Context<'_>) {
+    pub(super) fn take(&mut self, input: ClientInput, context: &mut ClientContext<'_>) {
         match input {
-            Input::Wake => return self.proceed(context),
-            Input::Check { send_id, transaction } => {
+            ClientInput::Wake => return self.proceed(context),
+            ClientInput::Check { send_id, transaction } => {
                 return self.transaction_check(&send_id, transaction, context);
             }
-            Input::Reply { .. } | Input::Timeout(_) => {}
+            ClientInput::Reply { .. } | ClientInput::Timeout(_) => {}
         }
         let Some(reply) = self.connection.answer(input, context) else { return };
         let Some(current) = &mut self.current else { return };
@@ -141,11 +141,11 @@ impl Producer {
         }
     }
 
-    fn retry(&self, context: &mut Context<'_>) {
-        context.effects.push(Effect::Wake { after: PAUSE });
+    fn retry(&self, context: &mut ClientContext<'_>) {
+        context.effects.push(ClientEffect::Wake { after: PAUSE });
     }
 
-    fn answered(&mut self, outcome: Applied, context: &mut Context<'_>) {
+    fn answered(&mut self, outcome: Applied, context: &mut ClientContext<'_>) {
         let Some(current) = &self.current else { return };
         let result = match (&current.task, &outcome) {
             (Task::Send, Applied::Published { target, .. }) => {
@@ -165,7 +165,7 @@ impl Producer {
     }
 
     /// Plans the recall or the decision for the message that was just stored.
-    fn plan_next(&mut self, target: PublishTarget, context: &mut Context<'_>) {
+    fn plan_next(&mut self, target: PublishTarget, context: &mut ClientContext<'_>) {
         let Some(id) = self.history.sends.last().map(|send| send.id.clone()) else { return };
         match target {
             PublishTarget::Delayed(handle) if context.rng.chance(200) => {
@@ -180,7 +180,7 @@ impl Producer {
         }
     }
 
-    fn transaction_check(&mut self, id: &str, transaction: TransactionId, context: &mut Context<'_>) {
+    fn transaction_check(&mut self, id: &str, transaction: TransactionId, context: &mut ClientContext<'_>) {
         if self.ignores_checks {
             return;
         }
@@ -199,7 +199,7 @@ impl Producer {
     }
 
     /// Ends the current task, and records its outcome. After an error, an earlier request may still have taken effect.
-    fn finish(&mut self, ended: Result<Option<u64>, String>, context: &mut Context<'_>) {
+    fn finish(&mut self, ended: Result<Option<u64>, String>, context: &mut ClientContext<'_>) {
         let Some(current) = self.current.take() else { return };
         let unsure = current.tries > 0;
         let now = Some(moment(context.now));
@@ -244,10 +244,10 @@ impl Producer {
             }
         }
         let gap = context.rng.between(self.gap / 4, self.gap * 2);
-        context.effects.push(Effect::Wake { after: gap });
+        context.effects.push(ClientEffect::Wake { after: gap });
     }
 
-    fn proceed(&mut self, context: &mut Context<'_>) {
+    fn proceed(&mut self, context: &mut ClientContext<'_>) {
         if self.connection.pending.is_some() {
             return;
         }
@@ -264,7 +264,7 @@ impl Producer {
         }
     }
 
-    fn begin(&mut self, next: NextTask, context: &Context<'_>) -> (Task, Command) {
+    fn begin(&mut self, next: NextTask, context: &ClientContext<'_>) -> (Task, Command) {
         let call = Interval { invoked: moment(context.now), completed: None };
         let outcome = Outcome::Unknown("not ended".to_owned());
         let (topic, by) = (topic(&topic_name(self.topic)), String::new());
@@ -285,7 +285,7 @@ impl Producer {
         }
     }
 
-    fn begin_send(&mut self, context: &mut Context<'_>) -> (Task, Command) {
+    fn begin_send(&mut self, context: &mut ClientContext<'_>) -> (Task, Command) {
         let id = format!("{}-{}", self.history.client.name, self.history.sends.len());
         if self.kind == TopicKind::Transaction && !context.rng.chance(10) {
             let verdict = if context.rng.chance(700) { Verdict::Commit } else { Verdict::Rollback };

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use mainstay_operator::group::decide::observed::{Moment, Pod};
-use mainstay_operator::group::host::{BrokerRequest, CallError, CallId, Host, Request, Revision};
-use mainstay_operator::group::reconciler::{GroupReconciler, Input as ReconcilerInput};
-use mainstay_operator::leader_election::Timing;
+use mainstay_operator::group::host::{
+    BrokerRequest, CallId, HostError, HostRequest, ReconcilerHost, StatefulSetRevision,
+};
+use mainstay_operator::group::reconciler::{GroupReconciler, ReconcilerInput};
+use mainstay_operator::leader_election::LeaseTiming;
 
 use self::leader_election::LeaderElector;
 use crate::api::{Api, ApiRequest, OperatorReply, member_of};
@@ -17,34 +19,34 @@ use crate::time::ProcessClock;
 use crate::wire::RequestId;
 
 /// The environment of one step: what the operator may read, and where it puts its effects.
-pub(crate) struct Context<'a> {
+pub(crate) struct OperatorContext<'a> {
     pub(crate) now: Moment,
     /// For the cache of pods, which is always up to date here.
     pub(crate) api: &'a Api,
     /// Whether the operator may act.
     pub(crate) is_active: bool,
     pub(crate) oracle: &'a mut Oracle,
-    pub(crate) effects: &'a mut Vec<Effect>,
+    pub(crate) effects: &'a mut Vec<OperatorEffect>,
     pub(crate) next_call: &'a mut u64,
 }
 
-impl Context<'_> {
+impl OperatorContext<'_> {
     /// A new call, which times out after `limit`.
     fn call_within(&mut self, limit: Duration) -> RequestId {
         *self.next_call += 1;
         let call = RequestId(*self.next_call);
-        self.effects.push(Effect::Timer { at: self.now.plus(limit), timer: Timer::Timeout(call) });
+        self.effects.push(OperatorEffect::Timer { at: self.now.plus(limit), timer: Timer::Timeout(call) });
         call
     }
 
     fn call_api(&mut self, request: ApiRequest, limit: Duration) -> RequestId {
         let call = self.call_within(limit);
-        self.effects.push(Effect::CallApi { call, request });
+        self.effects.push(OperatorEffect::CallApi { call, request });
         call
     }
 }
 
-impl Host for Context<'_> {
+impl ReconcilerHost for OperatorContext<'_> {
     fn now(&self) -> Moment {
         self.now
     }
@@ -57,15 +59,15 @@ impl Host for Context<'_> {
         self.is_active
     }
 
-    fn pod(&self, name: &str, revision: Option<&Revision>) -> Option<Pod> {
+    fn pod(&self, name: &str, revision: Option<&StatefulSetRevision>) -> Option<Pod> {
         let pod = self.api.pods.get(member_of(name)?)?.clone();
         Some(Pod { outdated: pod.outdated && revision.is_some(), ..pod })
     }
 
-    fn call(&mut self, request: Request, timeout: Duration) -> CallId {
+    fn call(&mut self, request: HostRequest, timeout: Duration) -> CallId {
         let call = match request {
-            Request::Api(request) => self.call_api(ApiRequest::Group(request), timeout),
-            Request::Broker { member, request } => {
+            HostRequest::Api(request) => self.call_api(ApiRequest::Group(request), timeout),
+            HostRequest::Broker { member, request } => {
                 match request {
                     BrokerRequest::Elect { .. } => self.oracle.statistics.operator_orders += 1,
                     BrokerRequest::GrantLease { .. } => self.oracle.statistics.operator_leases += 1,
@@ -74,7 +76,11 @@ impl Host for Context<'_> {
                 }
                 let call = self.call_within(timeout);
                 let member = member_of(&member);
-                self.effects.extend(member.map(|member| Effect::CallBroker { call, member, request }));
+                self.effects.extend(member.map(|member| OperatorEffect::CallBroker {
+                    call,
+                    member,
+                    request,
+                }));
                 call
             }
         };
@@ -86,7 +92,7 @@ impl Host for Context<'_> {
 }
 
 #[derive(Debug)]
-pub(crate) enum Effect {
+pub(crate) enum OperatorEffect {
     CallApi {
         call: RequestId,
         request: ApiRequest,
@@ -113,7 +119,7 @@ pub(crate) enum Timer {
 }
 
 #[derive(Debug)]
-pub(crate) enum Input {
+pub(crate) enum OperatorInput {
     Start,
     Timer(Timer),
     Reply { call: RequestId, reply: OperatorReply },
@@ -132,7 +138,7 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    pub(crate) fn new(name: String, timing: Timing, clock: ProcessClock) -> Self {
+    pub(crate) fn new(name: String, timing: LeaseTiming, clock: ProcessClock) -> Self {
         Self {
             clock,
             elector: LeaderElector::new(name, timing),
@@ -141,7 +147,7 @@ impl Operator {
         }
     }
 
-    pub(crate) fn take(&mut self, input: Input, context: &mut Context<'_>) {
+    pub(crate) fn take(&mut self, input: OperatorInput, context: &mut OperatorContext<'_>) {
         if self.elector.take(&input, context) {
             // The operator lists the groups, and starts a reconciler for each.
             self.reconciler = Some(GroupReconciler::new(context.api.group.clone(), None, context.now));
@@ -149,20 +155,22 @@ impl Operator {
         let Some(reconciler) = &mut self.reconciler else { return };
         let answer = |call: RequestId, answer| ReconcilerInput::Answer { call: CallId(call.0), answer };
         let input = match input {
-            Input::Reply { call, reply: OperatorReply::Group(reply) } => answer(call, reply),
-            Input::Timer(Timer::Timeout(call)) => {
-                answer(call, Err(CallError::Failed("no answer in time".to_owned())))
+            OperatorInput::Reply { call, reply: OperatorReply::Group(reply) } => answer(call, reply),
+            OperatorInput::Timer(Timer::Timeout(call)) => {
+                answer(call, Err(HostError::Failed("no answer in time".to_owned())))
             }
-            Input::PodChanged => ReconcilerInput::PodChanged,
-            Input::SpecChanged => ReconcilerInput::SpecChanged,
-            Input::Start | Input::Timer(_) | Input::Reply { .. } => ReconcilerInput::Wake,
+            OperatorInput::PodChanged => ReconcilerInput::PodChanged,
+            OperatorInput::SpecChanged => ReconcilerInput::SpecChanged,
+            OperatorInput::Start | OperatorInput::Timer(_) | OperatorInput::Reply { .. } => {
+                ReconcilerInput::Wake
+            }
         };
         context.is_active = self.elector.holds_lease(context.now);
         reconciler.step(input, context);
         let wake_at = reconciler.next_wake();
         if wake_at != self.wake_at && wake_at < Moment(Duration::MAX) {
             self.wake_at = wake_at;
-            context.effects.push(Effect::Timer { at: wake_at, timer: Timer::Reconcile });
+            context.effects.push(OperatorEffect::Timer { at: wake_at, timer: Timer::Reconcile });
         }
     }
 }

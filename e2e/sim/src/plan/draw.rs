@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mainstay_consensus::{Membership, Mode, Timing};
-use mainstay_messaging::{Retention, TopicKind};
+use mainstay_messaging::{RetentionPolicy, TopicKind};
 use mainstay_planted::{Component, Fault as Bug};
 use mainstay_record::{GroupId, NodeId, majority};
 use mainstay_storage::Flush;
@@ -172,7 +172,7 @@ impl Plan {
             Absence, Disconnect, Isolate, Kill, LoseLog, LoseUnreplicated, PowerCut, PowerCutUnsynced, Stop,
         };
         self.segment_bytes = 64 * 1024;
-        self.retention = Retention { max_bytes: Some(1), ..self.retention };
+        self.retention = RetentionPolicy { max_bytes: Some(1), ..self.retention };
         self.snapshot_every = rng.pick(&[4, 16, 64, 4096]) * 1024;
         self.topics.truncate(1);
         self.producer_gap = 60 * MILLI;
@@ -258,7 +258,8 @@ impl Plan {
     /// Lets some limited disks depend on retention by age, which needs correct clocks.
     fn draw_expiry(&mut self, rng: &mut Rng) {
         if rng.chance(200) && self.disk_capacity.is_some() && !self.faults.contains(&Fault::ClockJump) {
-            self.retention = Retention { max_age_ms: Some(rng.pick(&[10_000, 20_000])), max_bytes: None };
+            self.retention =
+                RetentionPolicy { max_age_ms: Some(rng.pick(&[10_000, 20_000])), max_bytes: None };
         }
     }
 
@@ -345,11 +346,11 @@ fn survivable_disk_losses(kind: Kind, membership: &Membership) -> usize {
 }
 
 /// Most runs retain as little as possible. Retention by age requires correct clocks.
-fn draw_retention(faults: &[Fault], rng: &mut Rng) -> Retention {
+fn draw_retention(faults: &[Fault], rng: &mut Rng) -> RetentionPolicy {
     let max_bytes = rng.pick(&[None, Some(1), Some(1), Some(130_000), Some(400_000)]);
     let by_age = rng.chance(200) && !faults.contains(&Fault::ClockJump);
     let max_age_ms = by_age.then(|| rng.pick(&[5_000, 20_000, 60_000]));
-    Retention { max_age_ms, max_bytes }
+    RetentionPolicy { max_age_ms, max_bytes }
 }
 
 /// Draws a random mix of the faults that this group must survive.

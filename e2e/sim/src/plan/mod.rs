@@ -9,8 +9,8 @@ mod draw;
 use std::time::Duration;
 
 use mainstay_consensus::{Membership, Mode, Timing};
-use mainstay_messaging::{QueueCount, Retention, TopicKind};
-use mainstay_operator::leader_election::Timing as OperatorTiming;
+use mainstay_messaging::{QueueCount, RetentionPolicy, TopicKind};
+use mainstay_operator::leader_election::LeaseTiming;
 use mainstay_planted::Fault as Bug;
 use mainstay_record::{GroupId, NodeId};
 use mainstay_storage::Flush;
@@ -102,7 +102,7 @@ pub(crate) struct Plan {
     pub(crate) segment_bytes: u64,
     /// The size of each machine's disk in bytes. `None`: unlimited.
     pub(crate) disk_capacity: Option<u64>,
-    pub(crate) retention: Retention,
+    pub(crate) retention: RetentionPolicy,
     /// Applied bytes of the log between two snapshots.
     pub(crate) snapshot_every: u64,
     /// Longest time of a background job: writing a snapshot, or reading old messages.
@@ -182,7 +182,7 @@ impl Plan {
             membership: trial_membership(trial.kind, if needs_all { 3 } else { 2 }),
             segment_bytes: 64 * 1024,
             disk_capacity: None,
-            retention: Retention::default(),
+            retention: RetentionPolicy::default(),
             snapshot_every: 128 * 1024,
             job_time: 20 * MILLI,
             cache_kib: rng.pick(&[0, 1000]),
@@ -242,12 +242,12 @@ impl Plan {
 
     /// The timing of the operators' own lease. Most runs never extend it, or they would end before a second operator
     /// could take over.
-    pub(crate) fn operator_timing(&self) -> OperatorTiming {
-        let shipped = OperatorTiming::default();
+    pub(crate) fn operator_timing(&self) -> LeaseTiming {
+        let shipped = LeaseTiming::default();
         if self.disturbance.is_some() || self.faults.contains(&Fault::ApiSlow) {
             return shipped;
         }
-        OperatorTiming { slow_extension: Duration::ZERO, ..shipped }
+        LeaseTiming { slow_extension: Duration::ZERO, ..shipped }
     }
 
     /// Sends delayed messages while wall clocks jump. A broker that starts again believes its clock at once.
@@ -255,7 +255,7 @@ impl Plan {
         self.faults = vec![Fault::ClockJump, Fault::Kill];
         self.topics = vec![TopicKind::Delay];
         self.upgraded_at = Some(0);
-        self.retention = Retention::default();
+        self.retention = RetentionPolicy::default();
         self.producer_gap = 400 * MILLI;
     }
 

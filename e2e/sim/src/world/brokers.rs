@@ -1,6 +1,6 @@
 //! The brokers of the world: starts and stops their processes, and carries out their effects.
 
-use mainstay_operator::group::host::{Answer, BrokerRequest, CallError};
+use mainstay_operator::group::host::{BrokerRequest, HostError, HostResponse};
 use mainstay_storage::Flush;
 
 use super::{SimEvent, World, endpoint};
@@ -276,15 +276,15 @@ impl World {
     pub(super) fn handle_control(&mut self, node: usize, call: RequestId, request: BrokerRequest) {
         if self.now < self.machines[node].refuses_until {
             self.oracle.statistics.refused_calls += 1;
-            return self.control_reply(node, call, Err(CallError::Unauthenticated));
+            return self.control_reply(node, call, Err(HostError::Unauthenticated));
         }
         self.input(node, Input::Control { call, request });
     }
 
-    fn control_reply(&mut self, node: usize, call: RequestId, answer: Result<Answer, CallError>) {
+    fn control_reply(&mut self, node: usize, call: RequestId, answer: Result<HostResponse, HostError>) {
         let Some((operator, incarnation, _)) = self.pending_calls.remove(&call) else { return };
         if let Some(delay) = self.network.call(endpoint(node), Endpoint::Operator(operator), &mut self.rng) {
-            let input = operator::Input::Reply { call, reply: OperatorReply::Group(answer) };
+            let input = operator::OperatorInput::Reply { call, reply: OperatorReply::Group(answer) };
             self.after(delay, SimEvent::OperatorInput { operator, incarnation, input });
         }
     }
@@ -305,8 +305,8 @@ impl World {
             self.after(delay, SimEvent::Control { node, incarnation, from, call, request });
         } else if self.plan.disturbance.is_some() || self.rng.chance(500) {
             // A machine refuses connections to a dead process, unless it has lost its power.
-            let reply = OperatorReply::Group(Err(CallError::Failed("connection refused".to_owned())));
-            let input = operator::Input::Reply { call, reply };
+            let reply = OperatorReply::Group(Err(HostError::Failed("connection refused".to_owned())));
+            let input = operator::OperatorInput::Reply { call, reply };
             self.after(delay, SimEvent::OperatorInput { operator: from.0, incarnation: from.1, input });
         }
     }

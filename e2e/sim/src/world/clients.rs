@@ -5,8 +5,8 @@ use mainstay_messaging::TransactionId;
 use mainstay_record::GroupId;
 
 use crate::client::{
-    Admin, ClassicClient, Client, Consumer, Context, Effect, Input, Producer, Subscribed, groups,
-    subscriptions,
+    Admin, ClassicClient, Client, ClientContext, ClientEffect, ClientInput, Consumer, Producer, Subscribed,
+    groups, subscriptions,
 };
 use crate::network::Endpoint;
 use crate::time::MILLI;
@@ -64,9 +64,9 @@ impl World {
         }
     }
 
-    pub(super) fn client(&mut self, client: usize, input: Input) {
+    pub(super) fn client(&mut self, client: usize, input: ClientInput) {
         let mut effects = Vec::new();
-        let mut context = Context {
+        let mut context = ClientContext {
             plan: &self.plan,
             now: self.now,
             rng: &mut self.rng,
@@ -79,11 +79,11 @@ impl World {
         self.trace.mix(effects.len() as u64);
         for effect in effects {
             match effect {
-                Effect::Wake { after } => self.after(after, SimEvent::ClientWake { client }),
-                Effect::Timeout { request, after } => {
+                ClientEffect::Wake { after } => self.after(after, SimEvent::ClientWake { client }),
+                ClientEffect::Timeout { request, after } => {
                     self.after(after, SimEvent::ClientTimeout { client, request });
                 }
-                Effect::Send { node, request, call, wait } => {
+                ClientEffect::Send { node, request, call, wait } => {
                     let asked = Request { id: request, client, call: *call, wait };
                     self.send_request(client, node, asked);
                 }
@@ -108,11 +108,11 @@ impl World {
         if let Reply::Done(mainstay_messaging::Outcome::Published { .. }) = &reply {
             self.oracle.statistics.acknowledged += 1;
         }
-        self.client(client, Input::Reply { request, reply });
+        self.client(client, ClientInput::Reply { request, reply });
     }
 
     pub(super) fn client_timeout(&mut self, client: usize, request: RequestId) {
         self.pending_requests.remove(&request);
-        self.client(client, Input::Timeout(request));
+        self.client(client, ClientInput::Timeout(request));
     }
 }

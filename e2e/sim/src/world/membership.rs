@@ -2,7 +2,7 @@
 //! operator also changes the mode and the number of members when the spec does.
 
 use mainstay_consensus::{Membership, Mode};
-use mainstay_crds::cluster::Mode as SpecMode;
+use mainstay_crds::cluster::SpecMode;
 use mainstay_operator::group::decide::action::{MembershipChange, NewMode};
 use mainstay_operator::group::host::BrokerRequest;
 use mainstay_record::{NodeId, majority};

@@ -66,7 +66,7 @@ pub(crate) enum SimEvent {
     ClientWake { client: usize },
     TransactionCheck { client: usize, send_id: String, transaction: TransactionId },
     OperatorStart { operator: usize },
-    OperatorInput { operator: usize, incarnation: u64, input: operator::Input },
+    OperatorInput { operator: usize, incarnation: u64, input: operator::OperatorInput },
     ApiRequest { operator: usize, incarnation: u64, call: RequestId, request: ApiRequest },
     Control { node: usize, incarnation: u64, from: (usize, u64), call: RequestId, request: BrokerRequest },
     MetadataWatch(MetadataWatch),
@@ -276,9 +276,9 @@ impl World {
             SimEvent::ClientRequest { node, request } => self.handle_request(node, request),
             SimEvent::ClientReply { client, request, reply } => self.deliver_reply(client, request, reply),
             SimEvent::ClientTimeout { client, request } => self.client_timeout(client, request),
-            SimEvent::ClientWake { client } => self.client(client, crate::client::Input::Wake),
+            SimEvent::ClientWake { client } => self.client(client, crate::client::ClientInput::Wake),
             SimEvent::TransactionCheck { client, send_id, transaction } => {
-                self.client(client, crate::client::Input::Check { send_id, transaction });
+                self.client(client, crate::client::ClientInput::Check { send_id, transaction });
             }
             SimEvent::OperatorStart { operator } => self.start_operator(operator),
             SimEvent::OperatorInput { operator, incarnation, input } => {

@@ -7,7 +7,7 @@ use mainstay_crds::BrokerGroupSpec;
 use super::{SimEvent, World};
 use crate::api::ApiRequest;
 use crate::network::Endpoint;
-use crate::operator::{Context, Effect, Input, Operator, Timer};
+use crate::operator::{Operator, OperatorContext, OperatorEffect, OperatorInput, Timer};
 use crate::time::{MILLI, SECOND, Time};
 use crate::wire::RequestId;
 
@@ -23,7 +23,7 @@ impl World {
         machine.incarnation += 1;
         let name = format!("operator-{operator}-{}", machine.incarnation);
         machine.process = Some(Operator::new(name, self.plan.operator_timing(), machine.clock(self.now)));
-        self.step_operator(operator, Input::Start);
+        self.step_operator(operator, OperatorInput::Start);
     }
 
     pub(super) fn stop_operator(&mut self, operator: usize, down: Time) {
@@ -32,19 +32,19 @@ impl World {
         self.after(down, SimEvent::OperatorStart { operator });
     }
 
-    pub(super) fn operator_input(&mut self, operator: usize, incarnation: u64, input: Input) {
+    pub(super) fn operator_input(&mut self, operator: usize, incarnation: u64, input: OperatorInput) {
         if self.operators[operator].incarnation == incarnation {
             self.step_operator(operator, input);
         }
     }
 
-    fn step_operator(&mut self, operator: usize, input: Input) {
+    fn step_operator(&mut self, operator: usize, input: OperatorInput) {
         let machine = &mut self.operators[operator];
         let Some(process) = &mut machine.process else { return };
         let incarnation = machine.incarnation;
         let clock = process.clock;
         let mut effects = Vec::new();
-        let mut context = Context {
+        let mut context = OperatorContext {
             now: clock.at(self.now),
             api: &self.api,
             is_active: false,
@@ -57,13 +57,13 @@ impl World {
         for effect in effects {
             self.trace.print(self.now, || format!("    operator {operator}: {effect:?}"));
             match effect {
-                Effect::Timer { at, timer } => {
+                OperatorEffect::Timer { at, timer } => {
                     let due = clock.when(at).unwrap_or(Time::MAX / 2);
                     let delay = due.saturating_sub(self.now);
-                    let input = Input::Timer(timer);
+                    let input = OperatorInput::Timer(timer);
                     self.after(delay, SimEvent::OperatorInput { operator, incarnation, input });
                 }
-                Effect::CallApi { call, request } => {
+                OperatorEffect::CallApi { call, request } => {
                     match self.api_delay(Endpoint::Operator(operator), Endpoint::Api) {
                         Some(delay) => {
                             self.after(delay, SimEvent::ApiRequest { operator, incarnation, call, request })
@@ -71,10 +71,10 @@ impl World {
                         None => self.break_api_call(operator, incarnation, call),
                     }
                 }
-                Effect::CallBroker { call, member, request } => {
+                OperatorEffect::CallBroker { call, member, request } => {
                     self.control((operator, incarnation), member, call, request);
                 }
-                Effect::Exit => {
+                OperatorEffect::Exit => {
                     self.stop_operator(operator, SECOND);
                     return;
                 }
@@ -107,7 +107,7 @@ impl World {
         if self.api.pods != pods {
             self.pods_changed();
         }
-        let input = Input::Reply { call, reply };
+        let input = OperatorInput::Reply { call, reply };
         match self.api_delay(Endpoint::Api, Endpoint::Operator(operator)) {
             Some(delay) => self.after(delay, SimEvent::OperatorInput { operator, incarnation, input }),
             None => self.break_api_call(operator, incarnation, call),
@@ -122,7 +122,7 @@ impl World {
     }
 
     fn break_api_call(&mut self, operator: usize, incarnation: u64, call: RequestId) {
-        let input = Input::Timer(Timer::Timeout(call));
+        let input = OperatorInput::Timer(Timer::Timeout(call));
         self.after(BROKEN_CONNECTION, SimEvent::OperatorInput { operator, incarnation, input });
     }
 
@@ -134,7 +134,7 @@ impl World {
     /// Every operator watches the pods.
     fn pods_changed(&mut self) {
         for operator in 0..self.operators.len() {
-            self.reply_from_api(operator, self.operators[operator].incarnation, Input::PodChanged);
+            self.reply_from_api(operator, self.operators[operator].incarnation, OperatorInput::PodChanged);
         }
     }
 
@@ -142,11 +142,11 @@ impl World {
     pub(super) fn change_spec(&mut self, change: impl FnOnce(&mut BrokerGroupSpec)) {
         self.api.change_spec(change);
         for operator in 0..self.operators.len() {
-            self.reply_from_api(operator, self.operators[operator].incarnation, Input::SpecChanged);
+            self.reply_from_api(operator, self.operators[operator].incarnation, OperatorInput::SpecChanged);
         }
     }
 
-    fn reply_from_api(&mut self, operator: usize, incarnation: u64, input: Input) {
+    fn reply_from_api(&mut self, operator: usize, incarnation: u64, input: OperatorInput) {
         if let Some(delay) = self.network.call(Endpoint::Api, Endpoint::Operator(operator), &mut self.rng) {
             self.after(delay, SimEvent::OperatorInput { operator, incarnation, input });
         }

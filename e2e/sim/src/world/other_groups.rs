@@ -10,7 +10,7 @@ use mainstay_record::GroupId;
 use super::{RunTimes, SimEvent, World, endpoint};
 use crate::broker::{Broker, Input};
 use crate::network::Endpoint;
-use crate::post::{Call, Caller, MetadataWatch, WatchAnswer};
+use crate::post::{Caller, MetadataCall, MetadataWatch, WatchAnswer};
 use crate::time::{MILLI, Time};
 
 /// The simulated time of one turn.
@@ -51,10 +51,10 @@ impl World {
     pub(crate) fn take_turn(&mut self) {
         for (at, call) in self.post.take(self.plan.group) {
             let event = match call {
-                Call::Watch(watch) => {
+                MetadataCall::Watch(watch) => {
                     SimEvent::MetadataWatch(MetadataWatch { node: watch.node % self.machines.len(), ..watch })
                 }
-                Call::Answer { to, answer } => SimEvent::MetadataAnswer { to, answer },
+                MetadataCall::Answer { to, answer } => SimEvent::MetadataAnswer { to, answer },
             };
             self.after(at.saturating_sub(self.now), event);
         }
@@ -68,7 +68,7 @@ impl World {
             let caller = Caller { group: self.plan.group, node, incarnation };
             let until = self.now + delay + wait.as_micros() as Time;
             let watch = MetadataWatch { caller, node: asked, after, until };
-            self.post.send(GroupId::METADATA, self.now + delay, Call::Watch(watch));
+            self.post.send(GroupId::METADATA, self.now + delay, MetadataCall::Watch(watch));
         }
     }
 
@@ -82,7 +82,7 @@ impl World {
         }
         if let Some(delay) = self.network.call(endpoint(watch.node), Endpoint::OtherGroups, &mut self.rng) {
             let (to, at) = (watch.caller, self.now + delay);
-            self.post.send(to.group, at, Call::Answer { to, answer });
+            self.post.send(to.group, at, MetadataCall::Answer { to, answer });
         }
     }
 

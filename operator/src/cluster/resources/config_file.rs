@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use mainstay_crds::{
-    cluster::{FlushType, Mode},
+    cluster::{FlushType, SpecMode},
     group::{BrokerAddress, GroupAddresses},
 };
 use mainstay_record::format_duration;
@@ -29,20 +29,20 @@ pub const DATA_FOLDER: &str = "/var/lib/mainstay";
 const DEFAULT_QUEUES: u32 = 8;
 
 #[derive(Serialize)]
-struct File {
+struct RootTable {
     cluster: String,
     group: u32,
     data: &'static str,
-    listen: Listen,
-    internal: Internal,
+    listen: ListenTable,
+    internal: InternalTable,
     #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<Tls>,
+    tls: Option<TlsTable>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    auth: Option<Auth>,
+    auth: Option<AuthTable>,
 }
 
 #[derive(Serialize)]
-struct Listen {
+struct ListenTable {
     client: String,
     external: Option<String>,
     internal: String,
@@ -50,33 +50,33 @@ struct Listen {
 }
 
 #[derive(Serialize)]
-struct Internal {
+struct InternalTable {
     secret_file: Option<String>,
     tls_dir: Option<&'static str>,
 }
 
 #[derive(Serialize)]
-struct Tls {
+struct TlsTable {
     cert_file: String,
     key_file: String,
 }
 
 #[derive(Serialize)]
-struct Auth {
+struct AuthTable {
     enabled: bool,
     admin_file: String,
     admin_secret_file: String,
 }
 
 #[derive(Serialize)]
-struct Group {
+struct GroupTable {
     id: u32,
     address: String,
-    members: Vec<Member>,
+    members: Vec<MemberTable>,
 }
 
 #[derive(Serialize)]
-struct Member {
+struct MemberTable {
     name: String,
     address: String,
 }
@@ -97,28 +97,28 @@ pub struct ConfigFile {
 /// When it cannot be serialized as TOML, which a test rules out.
 pub fn render(plan: &Plan, group: u32, pods: u32, domain: &str) -> Result<ConfigFile, toml::ser::Error> {
     let all_interfaces = |port: u16| format!("0.0.0.0:{port}");
-    let file = File {
+    let file = RootTable {
         cluster: plan.identity.name.clone(),
         group,
         data: DATA_FOLDER,
-        listen: Listen {
+        listen: ListenTable {
             client: all_interfaces(names::CLIENT_PORT),
             external: plan.spec.external.as_ref().map(|_| all_interfaces(names::EXTERNAL_PORT)),
             internal: all_interfaces(names::INTERNAL_PORT),
             http: all_interfaces(names::HTTP_PORT),
         },
-        internal: Internal {
+        internal: InternalTable {
             secret_file: plan
                 .credentials
                 .has_token()
                 .then(|| format!("{FOLDER}/secret/{}", names::TOKEN_KEY)),
             tls_dir: plan.credentials.has_certificate().then_some(INTERNAL_TLS_FOLDER),
         },
-        tls: plan.spec.tls.as_ref().map(|_| Tls {
+        tls: plan.spec.tls.as_ref().map(|_| TlsTable {
             cert_file: format!("{TLS_FOLDER}/{}", secrets::CERTIFICATE),
             key_file: format!("{TLS_FOLDER}/{}", secrets::KEY),
         }),
-        auth: plan.administrator_secret().map(|_| Auth {
+        auth: plan.administrator_secret().map(|_| AuthTable {
             enabled: true,
             admin_file: format!("{ADMINISTRATOR_FOLDER}/{}", secrets::USERNAME),
             admin_secret_file: format!("{ADMINISTRATOR_FOLDER}/{}", secrets::PASSWORD),
@@ -181,10 +181,10 @@ fn set(table: &mut toml::Table, key: &str, value: toml::Value) {
     }
 }
 
-fn broker_group(plan: &Plan, id: u32, brokers: u32, domain: &str) -> Group {
+fn broker_group(plan: &Plan, id: u32, brokers: u32, domain: &str) -> GroupTable {
     let GroupAddresses { address, members, .. } = addresses::group(plan, id, brokers, domain);
-    let member = |broker: BrokerAddress| Member { name: broker.member, address: broker.address };
-    Group { id, address, members: members.into_iter().map(member).collect() }
+    let member = |broker: BrokerAddress| MemberTable { name: broker.member, address: broker.address };
+    GroupTable { id, address, members: members.into_iter().map(member).collect() }
 }
 
 /// A duration in seconds or milliseconds. The same spec must always give the same text, because another one restarts
@@ -194,12 +194,12 @@ pub(super) fn duration(duration: Duration) -> String {
 }
 
 /// The mode of a new group. A group that shrinks to one member has several pods, but no mode for them in the spec.
-fn mode(wanted: Mode, pods: u32) -> &'static str {
+fn mode(wanted: SpecMode, pods: u32) -> &'static str {
     match wanted {
-        Mode::None if pods == 1 => "none",
-        Mode::None | Mode::Raft => "raft",
-        Mode::Async => "async",
-        Mode::Sync => "sync",
+        SpecMode::None if pods == 1 => "none",
+        SpecMode::None | SpecMode::Raft => "raft",
+        SpecMode::Async => "async",
+        SpecMode::Sync => "sync",
     }
 }
 

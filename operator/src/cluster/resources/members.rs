@@ -9,7 +9,7 @@ const LANES: usize = LANE_PORTS.len();
 
 /// The pods of one broker group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Members {
+pub struct GroupPods {
     /// How many pods may have a member.
     pub possible: u32,
     /// How many pods there should be: those that the spec asks for, and those that may have a member.
@@ -18,7 +18,7 @@ pub struct Members {
     is_served: [bool; LANES],
 }
 
-impl Members {
+impl GroupPods {
     /// A group that should have so many replicas. `status` is that of its `BrokerGroup`, if there is one.
     pub fn new(replicas: i32, status: Option<&BrokerGroupStatus>) -> Self {
         let replicas = replicas.unsigned_abs();

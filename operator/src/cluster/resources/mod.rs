@@ -28,15 +28,15 @@ use std::{collections::BTreeMap, time::Duration};
 use mainstay_crds::{
     BrokerClusterSpec, BrokerGroup, BrokerGroupSpec,
     actions::GroupActions,
-    cluster::{MAX_REPLICAS, Mode},
+    cluster::{MAX_REPLICAS, SpecMode},
     group::Departure,
 };
 use mainstay_record::parse_duration;
 use serde_json::Value;
 
 use credentials::MountedCredentials;
-use members::Members;
-use retention::Retention;
+use members::GroupPods;
+use retention::RetentionLimits;
 use settings::Setting;
 
 /// A field of the spec with an invalid value.
@@ -79,9 +79,9 @@ pub struct Plan {
     pub departure: Option<(u32, Departure)>,
     /// The credentials for new pods.
     pub credentials: MountedCredentials,
-    pub mode: Mode,
+    pub mode: SpecMode,
     /// The members of the existing broker groups, by their numbers.
-    pub members: BTreeMap<u32, Members>,
+    pub members: BTreeMap<u32, GroupPods>,
     /// The addresses for external clients, by the numbers of the groups that have one.
     pub external_addresses: BTreeMap<u32, String>,
     /// The last restart that an administrator has asked for.
@@ -90,7 +90,7 @@ pub struct Plan {
     pub flush_timeout: Duration,
     pub flush_interval: Duration,
     pub failover_delay: Duration,
-    pub retention: Retention,
+    pub retention: RetentionLimits,
     pub settings: BTreeMap<String, Setting>,
 }
 
@@ -139,7 +139,7 @@ impl Plan {
         );
         if let Some(min) = spec.replication.min_in_sync {
             let field = "spec.replication.minInSync";
-            check(mode == Mode::Sync, field, "is for mode Sync only");
+            check(mode == SpecMode::Sync, field, "is for mode Sync only");
             check((2..=replicas).contains(&min), field, "must be between 2 and spec.replicas");
         }
         let mut parse = |field: &str, text: &str, zero_allowed: bool| match parse_duration(text) {
@@ -202,14 +202,14 @@ impl Plan {
         for group in existing {
             self.members.insert(
                 group.spec.group.unsigned_abs(),
-                Members::new(self.spec.replicas, group.status.as_ref()),
+                GroupPods::new(self.spec.replicas, group.status.as_ref()),
             );
         }
     }
 
     /// The members of a broker group.
-    pub fn members_of(&self, group: u32) -> Members {
-        self.members.get(&group).copied().unwrap_or_else(|| Members::new(self.spec.replicas, None))
+    pub fn members_of(&self, group: u32) -> GroupPods {
+        self.members.get(&group).copied().unwrap_or_else(|| GroupPods::new(self.spec.replicas, None))
     }
 
     /// The spec of the group's `BrokerGroup`, without addresses and actions.

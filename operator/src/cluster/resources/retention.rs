@@ -9,13 +9,13 @@ use super::{FieldError, quantity};
 
 /// When brokers delete messages. `None` means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Retention {
+pub struct RetentionLimits {
     pub time: Option<Duration>,
     /// Bytes, in whole mebibytes.
     pub size: Option<u64>,
 }
 
-pub(super) fn read(spec: &cluster::Retention, errors: &mut Vec<FieldError>) -> Retention {
+pub(super) fn read(spec: &cluster::Retention, errors: &mut Vec<FieldError>) -> RetentionLimits {
     let time = (spec.time != FOREVER).then(|| match parse_duration(&spec.time) {
         Ok(time) if !time.is_zero() => time,
         _ => {
@@ -32,7 +32,7 @@ pub(super) fn read(spec: &cluster::Retention, errors: &mut Vec<FieldError>) -> R
         }
         size
     });
-    Retention { time, size }
+    RetentionLimits { time, size }
 }
 
 fn parse_size(quantity: &str) -> Option<u64> {

@@ -53,7 +53,7 @@ impl AdministratorSecret {
 
 /// The purpose of a Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SecretPurpose {
     Administrator,
     Certificate,
 }
@@ -73,10 +73,10 @@ impl Plan {
 ///
 /// # Errors
 /// When brokers could not use it.
-pub fn check(purpose: Purpose, field: &str, name: &str, data: &Data) -> Result<(), FieldError> {
+pub fn check(purpose: SecretPurpose, field: &str, name: &str, data: &Data) -> Result<(), FieldError> {
     let outcome = match purpose {
-        Purpose::Administrator => administrator(data),
-        Purpose::Certificate => certificate(data),
+        SecretPurpose::Administrator => administrator(data),
+        SecretPurpose::Certificate => certificate(data),
     };
     outcome.map_err(|problem| FieldError::new(field, format!("Secret {name}: {problem}")))
 }
@@ -146,7 +146,7 @@ mod tests {
         entries.iter().map(|(key, text)| ((*key).to_owned(), ByteString(text.as_bytes().to_vec()))).collect()
     }
 
-    fn problem(purpose: Purpose, entries: &[(&str, &str)]) -> String {
+    fn problem(purpose: SecretPurpose, entries: &[(&str, &str)]) -> String {
         let outcome = check(purpose, "spec.x", "s", &data(entries));
         outcome.err().map(|error| error.to_string()).unwrap_or_default()
     }
@@ -160,7 +160,7 @@ mod tests {
             name in "[a-zA-Z0-9._@ é-]{0,3}|[a-z]{63,66}", secret in "[ -~é]{6,10}|[!-~]{255,258}"
         ) {
             let entries = [(USERNAME, name.as_str()), (PASSWORD, secret.as_str())];
-            let taken = problem(Purpose::Administrator, &entries).is_empty();
+            let taken = problem(SecretPurpose::Administrator, &entries).is_empty();
             let fine = UserName::new(name.trim()).is_ok() && UserSecret::new(secret.trim()).is_ok();
             prop_assert_eq!(taken, fine);
         }
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_key_and_never_quote_the_value() {
-        let administrator = |entries: &[(&str, &str)]| problem(Purpose::Administrator, entries);
+        let administrator = |entries: &[(&str, &str)]| problem(SecretPurpose::Administrator, entries);
         assert_eq!(administrator(&[(PASSWORD, "long-enough")]), "spec.x: Secret s: has no key username");
         assert_eq!(
             administrator(&[(USERNAME, "root"), (PASSWORD, "")]),
@@ -188,7 +188,7 @@ mod tests {
         let (one, two) = (make(), make());
         let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
         let other = two.signing_key.serialize_pem();
-        let certificate = |entries: &[(&str, &str)]| problem(Purpose::Certificate, entries);
+        let certificate = |entries: &[(&str, &str)]| problem(SecretPurpose::Certificate, entries);
         assert_eq!(certificate(&[(CERTIFICATE, &chain), (KEY, &key)]), "");
         assert!(certificate(&[(CERTIFICATE, &chain)]).contains("has no key tls.key"));
         assert!(certificate(&[(CERTIFICATE, &chain), (KEY, &other)]).contains("cannot be used together"));

@@ -19,7 +19,7 @@ pub enum Setting {
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum SettingKind {
     Bool,
     /// A whole number, at least 1.
     Count,
@@ -29,24 +29,24 @@ enum Kind {
 }
 
 /// The accepted keys.
-const KNOWN: &[(&str, Kind)] = &[
-    ("auth.clock_skew", Kind::Duration),
-    ("auth.local_time", Kind::Bool),
-    ("consumer_groups.auto_create", Kind::Bool),
-    ("consumer_groups.delete_unused_after", Kind::Duration),
-    ("consumer_groups.max_attempts", Kind::Count),
-    ("consumer_groups.start", Kind::OneOf(&["earliest", "latest"])),
-    ("limits.max_delay", Kind::Duration),
-    ("limits.memory", Kind::Bytes),
-    ("replication.election_max", Kind::Duration),
-    ("replication.election_min", Kind::Duration),
-    ("replication.heartbeat", Kind::Duration),
-    ("replication.lease", Kind::Duration),
-    ("storage.cache_bytes", Kind::Bytes),
-    ("storage.segment_bytes", Kind::Bytes),
-    ("storage.snapshot_every", Kind::Bytes),
-    ("topics.auto_create", Kind::Bool),
-    ("topics.queues", Kind::Count),
+const KNOWN: &[(&str, SettingKind)] = &[
+    ("auth.clock_skew", SettingKind::Duration),
+    ("auth.local_time", SettingKind::Bool),
+    ("consumer_groups.auto_create", SettingKind::Bool),
+    ("consumer_groups.delete_unused_after", SettingKind::Duration),
+    ("consumer_groups.max_attempts", SettingKind::Count),
+    ("consumer_groups.start", SettingKind::OneOf(&["earliest", "latest"])),
+    ("limits.max_delay", SettingKind::Duration),
+    ("limits.memory", SettingKind::Bytes),
+    ("replication.election_max", SettingKind::Duration),
+    ("replication.election_min", SettingKind::Duration),
+    ("replication.heartbeat", SettingKind::Duration),
+    ("replication.lease", SettingKind::Duration),
+    ("storage.cache_bytes", SettingKind::Bytes),
+    ("storage.segment_bytes", SettingKind::Bytes),
+    ("storage.snapshot_every", SettingKind::Bytes),
+    ("topics.auto_create", SettingKind::Bool),
+    ("topics.queues", SettingKind::Count),
 ];
 
 /// Keys that a field of the spec sets.
@@ -101,28 +101,28 @@ fn check(key: &str, value: &Value) -> Result<Setting, String> {
     };
     let text = value.as_str();
     match kind {
-        Kind::Bool => value
+        SettingKind::Bool => value
             .as_bool()
             .or_else(|| text.and_then(|text| text.parse().ok()))
             .map(Setting::Bool)
             .ok_or_else(|| "must be true or false".to_owned()),
-        Kind::Count => value
+        SettingKind::Count => value
             .as_u64()
             .or_else(|| text.and_then(|text| text.parse().ok()))
             .and_then(|number| u32::try_from(number).ok())
             .filter(|number| *number > 0)
             .map(Setting::Number)
             .ok_or_else(|| "must be a whole number of at least 1".to_owned()),
-        Kind::Duration => text
+        SettingKind::Duration => text
             .and_then(|text| parse_duration(text).ok())
             .filter(|duration| !duration.is_zero())
             .map(|duration| Setting::Text(config_file::duration(duration)))
             .ok_or_else(|| "must be a duration such as 500ms or 3s".to_owned()),
-        Kind::Bytes => text
+        SettingKind::Bytes => text
             .filter(|text| parse_size(text).is_ok())
             .map(|text| Setting::Text(text.to_owned()))
             .ok_or_else(|| "must be a size such as 512KiB, 64MiB or 1GiB".to_owned()),
-        Kind::OneOf(values) => text
+        SettingKind::OneOf(values) => text
             .filter(|text| values.contains(text))
             .map(|text| Setting::Text(text.to_owned()))
             .ok_or_else(|| format!("must be one of {}", values.join(", "))),

@@ -9,7 +9,7 @@ use super::observed::{Epoch, Mode, NodeId};
 
 /// One action. Actions that write the same objects are executed in the given order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum GroupAction {
     /// Orders an election: records the order in the `BrokerGroup` if the newest one there still has the epoch
     /// `supersedes`, and then sends it to the member. It expires `valid` after `as_of_clock_ms` on the member's clock.
     Order {

@@ -3,17 +3,17 @@
 use mainstay_crds::group::Addresses;
 
 use super::{
-    action::Action,
-    observed::{Member, Observed, Report},
+    action::GroupAction,
+    observed::{Observed, ObservedMember, Report},
 };
 
 /// One action for each broker that answers and has other addresses, unless it is too old for that.
-pub fn next_actions(observed: &Observed) -> Vec<Action> {
+pub fn next_actions(observed: &Observed) -> Vec<GroupAction> {
     let Some(addresses) = &observed.addresses else { return Vec::new() };
     let revision = || addresses.revision.clone();
     outdated(observed, addresses)
         .filter(|(_, report)| report.addresses_revision.is_some())
-        .map(|(member, _)| Action::SetAddresses { member: member.name.clone(), revision: revision() })
+        .map(|(member, _)| GroupAction::SetAddresses { member: member.name.clone(), revision: revision() })
         .collect()
 }
 
@@ -27,8 +27,8 @@ pub(super) fn check(observed: &Observed) -> Result<(), String> {
 fn outdated<'a>(
     observed: &'a Observed,
     addresses: &'a Addresses,
-) -> impl Iterator<Item = (&'a Member, &'a Report)> {
-    let is_named = move |member: &Member| {
+) -> impl Iterator<Item = (&'a ObservedMember, &'a Report)> {
+    let is_named = move |member: &ObservedMember| {
         let mut all = addresses.groups.iter().flat_map(|group| &group.members);
         all.any(|broker| broker.member == member.name)
     };

@@ -14,12 +14,12 @@ use mainstay_crds::group::OrderKind;
 use mainstay_planted::{Fault, planted};
 
 use super::{
-    action::Action,
+    action::GroupAction,
     leader::{FOLLOWER_REPORT_TIMEOUT, Leadership, election_delay, is_heard_by_all_others},
     lease,
     memory::{Memory, PendingOrder},
-    observed::{Member, Mode, Moment, Observed, Report, Role, refusal},
-    voters::Voters,
+    observed::{Mode, Moment, Observed, ObservedMember, Report, Role, refusal},
+    voters::VotingMembers,
 };
 
 /// How long an order is valid, counted from the reading of the broker's clock that it carries.
@@ -53,7 +53,7 @@ pub fn elect(
     leadership: Leadership<'_>,
     memory: &mut Memory,
     now: Moment,
-) -> Result<Action, NoElection> {
+) -> Result<GroupAction, NoElection> {
     // The leader that followers hear may be the member that refuses the credentials. Then it is not lost.
     if leadership == Leadership::ReportedByFollowers && refusal(observed.possible_members()).is_some() {
         memory.leaderless_since = Some(now);
@@ -112,7 +112,7 @@ pub fn elect(
         recording: false,
         refused: false,
     });
-    Ok(Action::Order {
+    Ok(GroupAction::Order {
         epoch,
         supersedes: observed.ordered_epoch(),
         member: candidate.name.clone(),
@@ -141,7 +141,11 @@ fn renew_unsent_order(observed: &Observed, leadership: Leadership<'_>, memory: &
 /// Explains why an election would not help a Sync group whose leader is the only voter that answers: it would win
 /// again, and it commits as soon as a follower returns. `None` if a broker knows a higher epoch, because it would not
 /// follow this leader.
-fn no_better_candidate(observed: &Observed, leadership: Leadership<'_>, voters: &Voters) -> Option<String> {
+fn no_better_candidate(
+    observed: &Observed,
+    leadership: Leadership<'_>,
+    voters: &VotingMembers,
+) -> Option<String> {
     let (Leadership::WithoutQuorum(leader), Mode::Sync { .. }) = (leadership, voters.replication.mode) else {
         return None;
     };
@@ -177,9 +181,9 @@ fn choose<'a>(
     leadership: Leadership<'_>,
     memory: &Memory,
     now: Moment,
-) -> Result<(OrderKind, &'a Member), NoElection> {
+) -> Result<(OrderKind, &'a ObservedMember), NoElection> {
     let (mode, needed) = (memory.voters.replication.mode, memory.voters.election_quorum());
-    let voters: Vec<(&Member, &Report)> =
+    let voters: Vec<(&ObservedMember, &Report)> =
         observed.reports().filter(|(_, report)| memory.voters.includes(report)).collect();
     let answering =
         voters.len() + observed.reports().filter(|(_, report)| memory.voters.is_uninformed(report)).count();
@@ -236,7 +240,7 @@ fn choose<'a>(
 fn may_promote(
     observed: &Observed,
     memory: &Memory,
-    voters: &[(&Member, &Report)],
+    voters: &[(&ObservedMember, &Report)],
     now: Moment,
 ) -> Result<(), NoElection> {
     // A member that refuses the credentials may lead, or have messages that no other member has.
@@ -252,8 +256,9 @@ fn may_promote(
     // Without a known leader, any member may have the longest log, for example after the cluster was created again with
     // its old volumes. The status lacks a leader that was lost while the API server was down.
     let had_leader = observed.recorded.leader.is_some() || memory.leader.is_some();
-    let not_started =
-        |member: &&Member| member.report.as_ref().is_none_or(|report| report.role == Role::Bootstrapping);
+    let not_started = |member: &&ObservedMember| {
+        member.report.as_ref().is_none_or(|report| report.role == Role::Bootstrapping)
+    };
     if let Some(missing) = observed.possible_members().find(not_started).filter(|_| !had_leader) {
         return Err(NoElection::Blocked(format!(
             "no leader is on record, so any member may have the longest log; {} does not answer yet",

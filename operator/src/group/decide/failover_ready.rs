@@ -4,16 +4,16 @@ use mainstay_crds::condition::{self, reason};
 
 use super::{
     leader::Leader,
-    observed::{DiskState, Member, Mode, Observed, Pod, Report},
+    observed::{DiskState, Mode, Observed, ObservedMember, Pod, Report},
     status::ConditionUpdate,
-    voters::Voters,
+    voters::VotingMembers,
 };
 
 /// Whether the group would keep all acknowledged messages and stay writable if it lost its leader now, or the leader's
 /// node.
 pub(super) fn failover_ready(
     observed: &Observed,
-    voters: &Voters,
+    voters: &VotingMembers,
     leader: Option<Leader<'_>>,
 ) -> ConditionUpdate {
     let no =
@@ -22,7 +22,7 @@ pub(super) fn failover_ready(
         return no(reason::SINGLE_REPLICA, "there is only one replica".to_owned());
     }
     let Some(leader) = leader else { return no(reason::NO_LEADER, "there is no leader".to_owned()) };
-    let others: Vec<(&Member, &Report)> = observed
+    let others: Vec<(&ObservedMember, &Report)> = observed
         .reports()
         .filter(|(_, report)| report.node != leader.node && voters.includes(report))
         .filter(|(member, _)| !observed.is_fenced(&member.name))
@@ -72,7 +72,7 @@ pub(super) fn failover_ready(
 fn needed_beside_leader(
     observed: &Observed,
     leader: Leader<'_>,
-    able: &[(&Member, &Report)],
+    able: &[(&ObservedMember, &Report)],
     needed: usize,
     domain: &str,
     name_of: fn(&Pod) -> Option<&str>,

@@ -12,18 +12,18 @@
 use std::time::Duration;
 
 use super::{
-    action::Action,
+    action::GroupAction,
     membership::{NewNode, REQUESTED, check_no_change, lost_node, voters_with},
     memory::Memory,
     observed::{Mode, Moment, NodeId, Observed, Report},
-    voters::Voters,
+    voters::VotingMembers,
 };
 
 /// Time until recording a membership is tried again.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether this leader cannot commit, and needs every voter for that. Only then may a membership be forced.
-pub(super) fn is_only_way(leader: &Report, voters: &Voters) -> bool {
+pub(super) fn is_only_way(leader: &Report, voters: &VotingMembers) -> bool {
     let is_sync = matches!(voters.replication.mode, Mode::Sync { .. });
     let all_needed = !leader.voters.is_empty() && leader.write_quorum == leader.voters.len();
     is_sync && all_needed && !leader.writable
@@ -37,7 +37,7 @@ pub(super) fn next(
     new_node: NewNode,
     memory: &mut Memory,
     now: Moment,
-) -> Result<Action, String> {
+) -> Result<GroupAction, String> {
     if !is_only_way(leader, &memory.voters) {
         return Err("the leader does not serve".to_owned());
     }
@@ -56,7 +56,7 @@ pub(super) fn next(
     }
     let lost = lost_node(observed, &leader.voters)?;
     memory.forced_at = Some(now);
-    Ok(Action::RecordForcedMembership {
+    Ok(GroupAction::RecordForcedMembership {
         version: newest.saturating_add(1),
         voters: voters_with(leader, lost, new_node.node),
         min_in_sync: u32::try_from(leader.write_quorum).unwrap_or(u32::MAX),
@@ -65,7 +65,7 @@ pub(super) fn next(
 }
 
 /// Sends the recorded forced membership to every voter in it that does not know it yet.
-pub(super) fn send_recorded(observed: &Observed) -> Vec<Action> {
+pub(super) fn send_recorded(observed: &Observed) -> Vec<GroupAction> {
     let version = observed.forced_version();
     let Some(forced) = &observed.recorded.membership else { return Vec::new() };
     // A newer one exists only because all voters had this one. A broker that was removed later may not know it.
@@ -82,7 +82,7 @@ pub(super) fn send_recorded(observed: &Observed) -> Vec<Action> {
     observed
         .reports()
         .filter(|(_, report)| outdated(report))
-        .map(|(member, _)| Action::SendForcedMembership {
+        .map(|(member, _)| GroupAction::SendForcedMembership {
             member: member.name.clone(),
             version,
             voters: voters.clone(),

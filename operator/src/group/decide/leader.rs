@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::{
     election,
     memory::Memory,
-    observed::{Epoch, Mode, Moment, NodeId, Observed, Replication, Role},
-    voters::Voters,
+    observed::{Epoch, GroupReplication, Mode, Moment, NodeId, Observed, Role},
+    voters::VotingMembers,
 };
 
 /// How long a leader that does not answer is left alone because its followers report it.
@@ -76,7 +76,7 @@ fn has_follower(observed: &Observed, node: NodeId) -> bool {
 }
 
 /// Whether the only member that does not answer is a leader that all other voters hear.
-pub fn is_heard_by_all_others(observed: &Observed, voters: &Voters) -> bool {
+pub fn is_heard_by_all_others(observed: &Observed, voters: &VotingMembers) -> bool {
     let voting = observed.reports().filter(|(_, report)| voters.includes(report));
     let mut heard = voting.map(|(_, report)| report.leader);
     let Some(Some(leader)) = heard.next() else { return false };
@@ -90,7 +90,7 @@ pub fn leadership<'a>(observed: &'a Observed, memory: &Memory, now: Moment) -> L
     if let Some(leader) = newest_leader(observed) {
         // While an order for a higher epoch is valid, another replica may be promoted, so this leader must get no
         // lease. Once the order has expired without effect, the leader is healthy again.
-        let Replication { replicas, mode } = memory.voters.replication;
+        let GroupReplication { replicas, mode } = memory.voters.replication;
         let superseded = mode == Mode::Async
             && leader.epoch.number < observed.ordered_epoch()
             && election::order_may_be_valid(observed, memory, now);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use mainstay_planted::{Fault, planted};
 
 use super::{
-    action::Action,
+    action::GroupAction,
     leader::{Leader, leadership},
     memory::{GrantedLease, Memory},
     observed::{Mode, Moment, Observed, Report, Role},
@@ -28,7 +28,12 @@ pub const SHORT_LEASE_DURATION: Duration = Duration::from_secs(1);
 pub const MAX_CLOCK_DRIFT: Duration = Duration::from_millis(320);
 
 /// Grants or renews the leader's lease, unless another leader may still hold one.
-pub fn grant(observed: &Observed, leader: Leader<'_>, memory: &mut Memory, now: Moment) -> Option<Action> {
+pub fn grant(
+    observed: &Observed,
+    leader: Leader<'_>,
+    memory: &mut Memory,
+    now: Moment,
+) -> Option<GroupAction> {
     if memory.voters.replication.mode != Mode::Async || memory.pending_order.is_some() {
         return None;
     }
@@ -45,7 +50,7 @@ pub fn grant(observed: &Observed, leader: Leader<'_>, memory: &mut Memory, now: 
     let until = report.received.plus(with_drift(duration)).max(earlier.unwrap_or_default());
     let sticks_until = report.received.plus(with_drift(LEASE_DURATION));
     memory.granted_lease = Some(GrantedLease { node: leader.node, epoch: leader.epoch, until, sticks_until });
-    Some(Action::GrantLease {
+    Some(GroupAction::GrantLease {
         member: leader.member.to_owned(),
         node: leader.node,
         epoch: leader.epoch,
@@ -56,7 +61,7 @@ pub fn grant(observed: &Observed, leader: Leader<'_>, memory: &mut Memory, now: 
 
 /// Replaces a short lease by a long one while an observation still waits for members. Waiting for their timeout would
 /// outlast the short lease.
-pub fn extend(observed: &Observed, memory: &mut Memory, now: Moment) -> Option<Action> {
+pub fn extend(observed: &Observed, memory: &mut Memory, now: Moment) -> Option<GroupAction> {
     let leader = leadership(observed, memory, now).healthy()?;
     let lease = memory.granted_lease.as_ref()?;
     let is_short = lease.until <= now.plus(with_drift(SHORT_LEASE_DURATION));

@@ -12,11 +12,11 @@ use mainstay_crds::actions::Activity;
 use mainstay_planted::{Fault, planted};
 
 use super::{
-    action::Action,
+    action::GroupAction,
     forced_membership,
     leader::{self, Leader},
     memory::Memory,
-    observed::{Epoch, Member, Moment, Observed, Pod, PodState, Report, Role},
+    observed::{Epoch, Moment, Observed, ObservedMember, Pod, PodState, Report, Role},
     rollout, scaling,
     volumes::ClaimState,
 };
@@ -64,7 +64,7 @@ pub enum Finding {
 pub struct Evidence {
     /// The members whose last answer named quarantined messages.
     with_quarantine: BTreeSet<String>,
-    candidate: Option<Candidate>,
+    candidate: Option<DispensableVolume>,
 }
 
 /// The epoch of the leader whose log contains this broker's whole log, for the status. `None` if the broker may lead.
@@ -79,7 +79,7 @@ fn epoch_text(epoch: Epoch) -> String {
 
 /// A lost volume that has been dispensable since `since`, all the time under the leader of `epoch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Candidate {
+struct DispensableVolume {
     query: NodeQuery,
     epoch: Epoch,
     since: Moment,
@@ -90,7 +90,7 @@ struct Candidate {
 
 /// The queries for all pods that may be stranded.
 pub fn queries(observed: &Observed) -> Vec<NodeQuery> {
-    let query = |member: &Member| {
+    let query = |member: &ObservedMember| {
         let pod =
             member.pod.as_ref().filter(|pod| member.report.is_none() && (!pod.ready || pod.deleting))?;
         let is_placed = pod.node.is_some() || matches!(pod.state, PodState::Unscheduled(_));
@@ -109,7 +109,7 @@ pub(super) fn heal(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-    actions: &mut Vec<Action>,
+    actions: &mut Vec<GroupAction>,
 ) -> Option<String> {
     for (member, report) in observed.reports() {
         if report.quarantined.is_empty() {
@@ -151,7 +151,7 @@ pub(super) fn heal(
             Finding::VolumeLost { node, claim_version } => {
                 match dispensable(observed, leader, memory, name) {
                     Ok(leader) => {
-                        let mut candidate = Candidate::continued(last.take(), query, leader, now);
+                        let mut candidate = DispensableVolume::continued(last.take(), query, leader, now);
                         actions.extend(candidate.give_up(observed, node, claim_version, now));
                         memory.evidence.candidate = Some(candidate);
                         format!("{place} node {node}, which is lost; it gets a new volume")
@@ -226,7 +226,7 @@ fn dispensable<'a>(
     if !scaling::is_complete(observed, voters) || observed.reports().any(|(_, report)| report.changing) {
         return Err("the members are changing".to_owned());
     }
-    let is_healthy = |other: &Member| {
+    let is_healthy = |other: &ObservedMember| {
         // A leader that does not serve is not ready.
         other.pod.as_ref().is_some_and(|pod| (pod.ready || blocked.is_some()) && !pod.deleting)
             && observed
@@ -246,7 +246,7 @@ fn dispensable<'a>(
     }
 }
 
-impl Candidate {
+impl DispensableVolume {
     /// The last candidate, unless the pod or the leader has changed.
     fn continued(last: Option<Self>, query: &NodeQuery, leader: Leader<'_>, now: Moment) -> Self {
         let Leader { epoch, last_index, .. } = leader;
@@ -261,7 +261,13 @@ impl Candidate {
     }
 
     /// Deletes the claim once every other member has all that the volume may have.
-    fn give_up(&mut self, observed: &Observed, node: &str, claim_version: &str, now: Moment) -> Vec<Action> {
+    fn give_up(
+        &mut self,
+        observed: &Observed,
+        node: &str,
+        claim_version: &str,
+        now: Moment,
+    ) -> Vec<GroupAction> {
         let mut reports = observed.wanted_members().filter_map(|member| member.report.as_ref());
         if now.since(self.since) < GIVE_UP_DELAY
             || reports.any(|report| report.persisted_index < self.last_index)
@@ -270,12 +276,12 @@ impl Candidate {
         }
         let member = &self.query.member;
         let mut actions =
-            vec![Action::DeleteClaim { member: member.clone(), version: claim_version.to_owned() }];
+            vec![GroupAction::DeleteClaim { member: member.clone(), version: claim_version.to_owned() }];
         if !std::mem::replace(&mut self.is_reported, true) {
             let note = format!(
                 "the volume of {member} is lost with node {node}; the other replicas have its messages"
             );
-            actions.push(Action::Event { warning: true, reason: "GivingUpVolume", note });
+            actions.push(GroupAction::Event { warning: true, reason: "GivingUpVolume", note });
         }
         actions
     }

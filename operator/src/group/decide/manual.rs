@@ -6,8 +6,8 @@ use mainstay_crds::{
 };
 
 use super::{
-    Decision, HEALTHY_INTERVAL,
-    action::Action,
+    GroupDecision, HEALTHY_INTERVAL,
+    action::GroupAction,
     leader::{Leader, Leadership},
     memory::Memory,
     observed::{Moment, Observed},
@@ -21,7 +21,7 @@ pub(super) fn transfer(
     leader: Leader<'_>,
     memory: &mut Memory,
     now: Moment,
-) -> Option<Action> {
+) -> Option<GroupAction> {
     let wanted = observed.actions.transfer.as_ref()?;
     let successor = observed.member(&wanted.to)?.report.as_ref()?;
     let is_due = wanted.epoch == signed(leader.epoch.number)
@@ -35,7 +35,7 @@ pub(super) fn transfer(
 
 /// Forgets the leader, and orders nothing. After the hibernation, an Async group then waits for all its members, since
 /// any of them may have the longest log.
-pub(super) fn hibernate(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
+pub(super) fn hibernate(observed: &Observed, memory: &Memory, now: Moment) -> GroupDecision {
     let mut status = BrokerGroupStatus {
         leader: None,
         leader_node_id: None,
@@ -50,8 +50,8 @@ pub(super) fn hibernate(observed: &Observed, memory: &Memory, now: Moment) -> De
     status.conditions.retain(|condition| condition.type_ == QUARANTINED);
     status.conditions.splice(..0, conditions);
     let changed =
-        (!equal_except_progress(&status, recorded)).then(|| Action::Publish(Box::new(status.clone())));
+        (!equal_except_progress(&status, recorded)).then(|| GroupAction::Publish(Box::new(status.clone())));
     // As after a restart of the operator, no replica is promoted until earlier leases have expired.
     let memory = Memory { voters: memory.voters.clone(), ..Memory::new(now) };
-    Decision { actions: changed.into_iter().collect(), status, memory, requeue_after: HEALTHY_INTERVAL }
+    GroupDecision { actions: changed.into_iter().collect(), status, memory, requeue_after: HEALTHY_INTERVAL }
 }

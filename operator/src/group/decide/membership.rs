@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{
-    action::{Action, MembershipChange, NewMode},
+    action::{GroupAction, MembershipChange, NewMode},
     election, forced_membership,
     leader::{self, Leader},
     memory::{Memory, RequestedChange},
@@ -31,17 +31,17 @@ pub fn next_actions(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-) -> (Vec<Action>, String) {
+) -> (Vec<GroupAction>, String) {
     let mut actions = forced_membership::send_recorded(observed);
     let waits_for = match replacement(observed, leader, memory, now) {
         Ok(action) => {
             match &action {
-                Action::ChangeMembership { reason, .. } => {
+                GroupAction::ChangeMembership { reason, .. } => {
                     actions.extend(event(memory, true, "ReplacingMember", reason));
                 }
-                Action::RecordForcedMembership { version, reason, .. } => {
+                GroupAction::RecordForcedMembership { version, reason, .. } => {
                     let note = format!("forced membership {version}: {reason}");
-                    actions.push(Action::Event { warning: true, reason: "MembershipNamed", note });
+                    actions.push(GroupAction::Event { warning: true, reason: "MembershipNamed", note });
                 }
                 _ => {}
             }
@@ -60,7 +60,7 @@ fn replacement(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-) -> Result<Action, String> {
+) -> Result<GroupAction, String> {
     let newest = leader::newest_leader(observed);
     let report = newest.and_then(|newest| observed.member(newest.member)?.report.as_ref());
     let (newest, report) = newest.zip(report).ok_or("the group has no leader")?;
@@ -80,7 +80,7 @@ fn next_change(
     new_node: NewNode,
     memory: &mut Memory,
     now: Moment,
-) -> Result<Action, String> {
+) -> Result<GroupAction, String> {
     check_no_change(observed, report)?;
     let lost = lost_node(observed, &report.voters)?;
     let voters = voters_with(report, lost, new_node.node);
@@ -96,7 +96,7 @@ pub(super) fn request(
     reason: String,
     memory: &mut Memory,
     now: Moment,
-) -> Result<Action, String> {
+) -> Result<GroupAction, String> {
     // An order that may still be valid could promote a node that the change removes.
     let promoting = memory.voters.replication.mode == Mode::Async
         && (memory.pending_order.is_some() || election::order_may_be_valid(observed, memory, now));
@@ -118,13 +118,13 @@ pub(super) fn request(
         at: now,
         refusal,
     });
-    Ok(Action::ChangeMembership { member: leader.member.to_owned(), change, reason })
+    Ok(GroupAction::ChangeMembership { member: leader.member.to_owned(), change, reason })
 }
 
 /// The event about a requested change, except after a refusal: then the same change is requested again and again.
-pub(super) fn event(memory: &Memory, warning: bool, reason: &'static str, note: &str) -> Option<Action> {
+pub(super) fn event(memory: &Memory, warning: bool, reason: &'static str, note: &str) -> Option<GroupAction> {
     let is_first = memory.change.as_ref().is_none_or(|change| change.refusal.is_none());
-    is_first.then(|| Action::Event { warning, reason, note: note.to_owned() })
+    is_first.then(|| GroupAction::Event { warning, reason, note: note.to_owned() })
 }
 
 /// The reason why the members wait after a request.

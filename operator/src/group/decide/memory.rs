@@ -12,7 +12,7 @@ use super::{
     lost_nodes::Evidence,
     observed::{Epoch, Moment, NodeId, Observed, Report},
     volumes::Move,
-    voters::Voters,
+    voters::VotingMembers,
 };
 
 /// How long a silent member still counts in the status with its last report. It may only have answered late.
@@ -140,7 +140,7 @@ pub struct Memory {
     /// Since when each node has been waiting to become a member.
     pub waiting_since: BTreeMap<NodeId, Moment>,
     /// The membership in force. Set at the beginning of every decision.
-    pub voters: Voters,
+    pub voters: VotingMembers,
     /// The membership change that was last requested.
     pub change: Option<RequestedChange>,
     pub scaling: Option<Scaling>,

@@ -30,13 +30,13 @@ use std::time::Duration;
 
 use mainstay_crds::{BrokerGroupStatus, actions::Activity};
 
-use action::Action;
+use action::GroupAction;
 use election::NoElection;
 use leader::{Leader, Leadership};
 use memory::{LastLeader, Memory};
 use observed::{Mode, Moment, Observed};
 use status::{Waits, equal_except_progress, signed};
-use voters::Voters;
+use voters::VotingMembers;
 
 /// Time between two reconciliations while the group has a healthy leader.
 pub const HEALTHY_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,8 +53,8 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The result of one reconciliation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Decision {
-    pub actions: Vec<Action>,
+pub struct GroupDecision {
+    pub actions: Vec<GroupAction>,
     /// The status of the `BrokerGroup` after this observation.
     pub status: BrokerGroupStatus,
     pub memory: Memory,
@@ -63,11 +63,11 @@ pub struct Decision {
 }
 
 /// Decides what to do with a group.
-pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
+pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> GroupDecision {
     let mut memory = memory.clone();
     memory.note_answers(observed, now);
     memory.note_order(observed.ordered_epoch(), now);
-    memory.voters = Voters::in_force(observed, &memory.voters);
+    memory.voters = VotingMembers::in_force(observed, &memory.voters);
     if observed.actions.activity == Activity::Hibernated {
         return manual::hibernate(observed, &memory, now);
     }
@@ -84,9 +84,9 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
         }
         None => match election::elect(observed, leadership, &mut memory, now) {
             Ok(order) => {
-                if let Action::Order { member, kind, epoch, reason, .. } = &order {
+                if let GroupAction::Order { member, kind, epoch, reason, .. } = &order {
                     let note = format!("{kind} of {member} in epoch {epoch}: {reason}");
-                    actions.push(Action::Event { warning: false, reason: "ElectionOrdered", note });
+                    actions.push(GroupAction::Event { warning: false, reason: "ElectionOrdered", note });
                 }
                 actions.insert(0, order);
             }
@@ -122,7 +122,7 @@ pub fn decide(observed: &Observed, memory: &Memory, now: Moment) -> Decision {
     } else {
         HEALTHY_INTERVAL
     };
-    Decision { actions, status, memory, requeue_after }
+    GroupDecision { actions, status, memory, requeue_after }
 }
 
 /// Restarts, replaces, adds and removes members. Returns what a replacement and what scaling wait for.
@@ -131,7 +131,7 @@ fn change_members(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-    actions: &mut Vec<Action>,
+    actions: &mut Vec<GroupAction>,
 ) -> (String, Option<String>) {
     if observed.actions.activity == Activity::Paused {
         const PAUSED: &str = "the cluster is paused";
@@ -160,7 +160,7 @@ fn handle_leader(
     leader: Leader<'_>,
     memory: &mut Memory,
     now: Moment,
-    actions: &mut Vec<Action>,
+    actions: &mut Vec<GroupAction>,
 ) {
     let known = memory.leader.as_ref().is_some_and(|last| last.epoch == leader.epoch);
     if !leader.serving && !known {
@@ -225,7 +225,7 @@ fn publish_status(
     waits: Waits<'_>,
     memory: &mut Memory,
     now: Moment,
-    actions: &mut Vec<Action>,
+    actions: &mut Vec<GroupAction>,
 ) -> BrokerGroupStatus {
     let completed = memory.with_late_answers(observed);
     let leadership = shown_leadership(observed, leadership, &completed, memory, now);
@@ -254,21 +254,21 @@ fn publish_status(
         if stale { status != observed.recorded } else { !equal_except_progress(&status, &observed.recorded) };
     if due {
         memory.published_at = Some(now);
-        actions.push(Action::Publish(Box::new(status.clone())));
+        actions.push(GroupAction::Publish(Box::new(status.clone())));
     }
     memory.last_status = Some(status.clone());
     status
 }
 
 /// Adds events for problems that the status `before` does not contain.
-fn report_problems(before: &BrokerGroupStatus, status: &BrokerGroupStatus, actions: &mut Vec<Action>) {
+fn report_problems(before: &BrokerGroupStatus, status: &BrokerGroupStatus, actions: &mut Vec<GroupAction>) {
     use mainstay_crds::condition::{WRITABLE, reason::ELECTION_BLOCKED};
     for tail in status.quarantined.iter().filter(|tail| !before.quarantined.contains(tail)) {
         let note = format!(
             "{} quarantined {} records ({} bytes) of its log that the current leader does not have: {}",
             tail.pod, tail.records, tail.bytes, tail.file
         );
-        actions.push(Action::Event { warning: true, reason: "TailQuarantined", note });
+        actions.push(GroupAction::Event { warning: true, reason: "TailQuarantined", note });
     }
     let blocked = |status: &BrokerGroupStatus| {
         let found = status.conditions.iter().find(|c| c.type_ == WRITABLE && c.reason == ELECTION_BLOCKED);
@@ -277,6 +277,6 @@ fn report_problems(before: &BrokerGroupStatus, status: &BrokerGroupStatus, actio
     // A group without a first leader is only waiting for its brokers to start.
     let had_leader = before.leader.is_some();
     if let Some(note) = blocked(status).filter(|_| had_leader && blocked(before).is_none()) {
-        actions.push(Action::Event { warning: true, reason: "ElectionBlocked", note });
+        actions.push(GroupAction::Event { warning: true, reason: "ElectionBlocked", note });
     }
 }

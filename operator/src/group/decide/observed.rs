@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use mainstay_crds::{BrokerGroupStatus, actions::GroupActions, cluster::Mode as SpecMode, group::Addresses};
+use mainstay_crds::{BrokerGroupStatus, actions::GroupActions, cluster::SpecMode, group::Addresses};
 pub use mainstay_record::{DiskState, Epoch, Mode, Moment, NodeId, Role};
 
 use super::{lost_nodes::Stranded, pod_failure::FailureEvent, volumes::OutdatedClaim};
@@ -11,12 +11,12 @@ use super::{lost_nodes::Stranded, pod_failure::FailureEvent, volumes::OutdatedCl
 /// The number of members and the replication mode of a group. A single member always counts as `Raft`: the quorums are
 /// the same in every mode, and it elects itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Replication {
+pub struct GroupReplication {
     pub replicas: usize,
     pub mode: Mode,
 }
 
-impl Replication {
+impl GroupReplication {
     /// `min_in_sync` is for mode Sync only.
     pub fn new(kind: SpecMode, replicas: usize, min_in_sync: u32) -> Self {
         let mode = match kind {
@@ -155,7 +155,7 @@ pub struct Pod {
 
 /// One pod and its broker: the pod if it exists, and the broker's report if it answered this time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct ObservedMember {
     pub name: String,
     pub ordinal: usize,
     pub pod: Option<Pod>,
@@ -166,7 +166,7 @@ pub struct Member {
 }
 
 /// Says which of these members refuse the operator's credentials, if any do.
-pub fn refusal<'a>(members: impl IntoIterator<Item = &'a Member>) -> Option<String> {
+pub fn refusal<'a>(members: impl IntoIterator<Item = &'a ObservedMember>) -> Option<String> {
     let refusing = members.into_iter().filter(|member| member.report.is_none() && member.refuses_credentials);
     let names: Vec<&str> = refusing.map(|member| member.name.as_str()).collect();
     (!names.is_empty()).then(|| format!("the operator's credentials are refused by {}", names.join(", ")))
@@ -176,7 +176,7 @@ pub fn refusal<'a>(members: impl IntoIterator<Item = &'a Member>) -> Option<Stri
 #[derive(Clone, Debug, PartialEq)]
 pub struct Observed {
     /// The members and the mode that the spec asks for.
-    pub wanted: Replication,
+    pub wanted: GroupReplication,
     /// The addresses that brokers should know. Without them, those of their configuration file are enough.
     pub addresses: Option<Addresses>,
     /// How long a leader must be unavailable before it is replaced.
@@ -184,7 +184,7 @@ pub struct Observed {
     /// The actions that administrators have requested.
     pub actions: GroupActions,
     /// Every pod that exists, is wanted, or may have a member. Sorted by ordinal.
-    pub members: Vec<Member>,
+    pub members: Vec<ObservedMember>,
     /// The volume claims that are being deleted, or do not have the storage class of the StatefulSet.
     pub outdated_claims: Vec<OutdatedClaim>,
     /// An event that may say why a pod does not run.
@@ -199,7 +199,7 @@ pub struct Observed {
 }
 
 impl Observed {
-    pub fn member(&self, name: &str) -> Option<&Member> {
+    pub fn member(&self, name: &str) -> Option<&ObservedMember> {
         self.members.iter().find(|member| member.name == name)
     }
 
@@ -209,15 +209,15 @@ impl Observed {
     }
 
     /// Whether the spec asks for this pod. Otherwise, it leaves.
-    pub fn is_wanted(&self, member: &Member) -> bool {
+    pub fn is_wanted(&self, member: &ObservedMember) -> bool {
         member.ordinal < self.wanted.replicas
     }
 
-    pub fn wanted_members(&self) -> impl Iterator<Item = &Member> {
+    pub fn wanted_members(&self) -> impl Iterator<Item = &ObservedMember> {
         self.members.iter().filter(move |member| self.is_wanted(member))
     }
 
-    pub fn leaving_members(&self) -> impl Iterator<Item = &Member> {
+    pub fn leaving_members(&self) -> impl Iterator<Item = &ObservedMember> {
         self.members.iter().filter(move |member| !self.is_wanted(member))
     }
 
@@ -228,13 +228,13 @@ impl Observed {
     }
 
     /// The pods that may have a member.
-    pub fn possible_members(&self) -> impl Iterator<Item = &Member> {
+    pub fn possible_members(&self) -> impl Iterator<Item = &ObservedMember> {
         let pods = self.member_pods();
         self.members.iter().filter(move |member| member.ordinal < pods)
     }
 
     /// The node behind a pod: the one that answers, or else the one that last did.
-    pub fn node_of(&self, member: &Member) -> Option<NodeId> {
+    pub fn node_of(&self, member: &ObservedMember) -> Option<NodeId> {
         if let Some(report) = &member.report {
             return Some(report.node);
         }
@@ -242,7 +242,7 @@ impl Observed {
         known.node_id.as_deref()?.parse().ok()
     }
 
-    pub fn reports(&self) -> impl Iterator<Item = (&Member, &Report)> {
+    pub fn reports(&self) -> impl Iterator<Item = (&ObservedMember, &Report)> {
         self.members.iter().filter_map(|member| member.report.as_ref().map(|report| (member, report)))
     }
 

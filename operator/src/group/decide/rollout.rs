@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::{
-    action::Action,
+    action::GroupAction,
     leader::Leader,
     memory::{Eviction, Memory, RequestedTransfer},
-    observed::{Member, Moment, NodeId, Observed, Report},
+    observed::{Moment, NodeId, Observed, ObservedMember, Report},
     scaling, volumes,
 };
 
@@ -55,12 +55,12 @@ pub fn next_action(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-) -> Option<Action> {
-    let outdated = |member: &&Member| {
+) -> Option<GroupAction> {
+    let outdated = |member: &&ObservedMember| {
         member.pod.as_ref().is_some_and(|pod| pod.outdated && !pod.deleting)
             && !volumes::goes_with_pod(observed, member)
     };
-    let leads = |member: &&Member| leader.is_some_and(|leader| leader.member == member.name);
+    let leads = |member: &&ObservedMember| leader.is_some_and(|leader| leader.member == member.name);
     let last_eviction = memory.eviction.take();
     if !is_healthy(observed, leader, memory, now) {
         let any_missing = observed.wanted_members().any(|m| m.pod.as_ref().is_none_or(|pod| pod.deleting));
@@ -76,14 +76,14 @@ pub fn next_action(
             })
             .and_then(|member| {
                 let uid = member.pod.as_ref()?.uid.clone();
-                Some(Action::DeletePod { member: member.name.clone(), uid })
+                Some(GroupAction::DeletePod { member: member.name.clone(), uid })
             });
     }
     let healthy_for = memory.healthy_since.map_or(Duration::ZERO, |since| now.since(since));
     if healthy_for < MIN_HEALTHY_TIME {
         return None;
     }
-    let outdated = |member: &&Member| outdated(member) || volumes::is_due(observed, memory, member);
+    let outdated = |member: &&ObservedMember| outdated(member) || volumes::is_due(observed, memory, member);
     let followers = observed.wanted_members().filter(outdated).filter(|member| !leads(member));
     // The pod that has taken up the PodDisruptionBudget goes first, because no other one can be evicted.
     let follower = followers.min_by_key(|member| memory.disrupted.as_ref() != Some(&member.name));
@@ -104,7 +104,7 @@ pub(super) fn transfer_leadership(
     leader: Leader<'_>,
     memory: &mut Memory,
     now: Moment,
-) -> Option<Action> {
+) -> Option<GroupAction> {
     let successor = observed
         .wanted_members()
         .filter_map(|member| member.report.as_ref())
@@ -120,14 +120,14 @@ pub(super) fn request_transfer(
     successor: NodeId,
     memory: &mut Memory,
     now: Moment,
-) -> Option<Action> {
+) -> Option<GroupAction> {
     if let Some(last) = memory.transfer
         && now.since(last.at) < (if last.refused { REFUSED_TRANSFER_TIMEOUT } else { TRANSFER_TIMEOUT })
     {
         return None;
     }
     memory.transfer = Some(RequestedTransfer { from: leader.epoch, to: successor, at: now, refused: false });
-    Some(Action::StepDown {
+    Some(GroupAction::StepDown {
         member: leader.member.to_owned(),
         to: successor,
         timeout: Duration::from_secs(5),
@@ -135,12 +135,17 @@ pub(super) fn request_transfer(
 }
 
 /// Evicts the pod. If it is the pod of the last eviction, that one has not succeeded yet.
-fn evict(member: &Member, last: Option<Eviction>, memory: &mut Memory, now: Moment) -> Option<Action> {
+fn evict(
+    member: &ObservedMember,
+    last: Option<Eviction>,
+    memory: &mut Memory,
+    now: Moment,
+) -> Option<GroupAction> {
     let uid = member.pod.as_ref()?.uid.clone();
     let since = last.filter(|last| last.uid == uid).map_or(now, |last| last.since);
 
     memory.eviction = Some(Eviction { member: member.name.clone(), uid: uid.clone(), since });
-    Some(Action::EvictPod { member: member.name.clone(), uid })
+    Some(GroupAction::EvictPod { member: member.name.clone(), uid })
 }
 
 /// The pod whose eviction has been tried for a while.

@@ -6,14 +6,14 @@
 //! The other Services select all ready pods. A pod on a node that is cut off is taken out of them early.
 
 use super::{
-    action::{Action, FOLLOWER, LEADER},
+    action::{FOLLOWER, GroupAction, LEADER},
     leader::{Leader, Leadership},
     memory::{Memory, SILENCE_TOLERANCE},
-    observed::{Member, Moment, Observed},
+    observed::{Moment, Observed, ObservedMember},
 };
 
 /// The label changes that are due. Pods become routable before others stop being so.
-pub fn labels(observed: &Observed, leadership: Leadership<'_>) -> Vec<Action> {
+pub fn labels(observed: &Observed, leadership: Leadership<'_>) -> Vec<GroupAction> {
     let serving = leadership.healthy().filter(|leader| leader.serving);
     if serving.is_none() && matches!(leadership, Leadership::Healthy(_) | Leadership::ReportedByFollowers) {
         return Vec::new();
@@ -28,7 +28,7 @@ pub fn labels(observed: &Observed, leadership: Leadership<'_>) -> Vec<Action> {
         if role_differs || routable != pod.routable {
             changes.push((
                 !routable,
-                Action::Label { member: member.name.clone(), uid: pod.uid.clone(), role, routable },
+                GroupAction::Label { member: member.name.clone(), uid: pod.uid.clone(), role, routable },
             ));
         }
     }
@@ -43,17 +43,17 @@ pub fn withdraw_silent(
     leader: Option<Leader<'_>>,
     memory: &Memory,
     now: Moment,
-) -> Vec<Action> {
+) -> Vec<GroupAction> {
     let leader = leader.filter(|leader| leader.serving && leader.writable);
     let Some(report) = leader.and_then(|leader| observed.member(leader.member)?.report.as_ref()) else {
         return Vec::new();
     };
-    let withdraw = |member: &Member| {
+    let withdraw = |member: &ObservedMember| {
         let pod = member.pod.as_ref().filter(|pod| pod.ready && !pod.deleting)?;
         let is_silent = memory.silent_for(&member.name, now) >= SILENCE_TOLERANCE
             && !member.refuses_credentials
             && report.unheard.contains(&observed.node_of(member)?);
-        is_silent.then(|| Action::MarkNotReady { member: member.name.clone(), uid: pod.uid.clone() })
+        is_silent.then(|| GroupAction::MarkNotReady { member: member.name.clone(), uid: pod.uid.clone() })
     };
     observed.members.iter().filter_map(withdraw).collect()
 }

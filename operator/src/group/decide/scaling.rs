@@ -9,18 +9,18 @@
 
 use std::time::Duration;
 
-use mainstay_crds::cluster::Mode as SpecMode;
+use mainstay_crds::cluster::SpecMode;
 use mainstay_record::majority;
 
 use super::{
-    action::{Action, MembershipChange, NewMode},
+    action::{GroupAction, MembershipChange, NewMode},
     addresses,
     leader::Leader,
     membership,
     memory::{Memory, Scaling},
-    observed::{Member, Mode, Moment, NodeId, Observed, Replication, Report, Role},
+    observed::{GroupReplication, Mode, Moment, NodeId, Observed, ObservedMember, Report, Role},
     rollout,
-    voters::Voters,
+    voters::VotingMembers,
 };
 
 /// How long scaling may take before an event reports it, and a rollout goes on meanwhile.
@@ -29,20 +29,20 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the members are those that the spec asks for. A lost one that waits for its replacement counts.
-pub fn is_complete(observed: &Observed, voters: &Voters) -> bool {
+pub fn is_complete(observed: &Observed, voters: &VotingMembers) -> bool {
     voters.replication == observed.wanted
         && !observed.leaving_members().any(|member| is_voter(observed, member, voters))
 }
 
 /// Whether the leader has committed the members that the spec asks for. It reports new voters before they are
 /// committed, and the last report of a late leader may still have the old ones.
-pub(super) fn is_confirmed(observed: &Observed, leader: Leader<'_>, voters: &Voters) -> bool {
+pub(super) fn is_confirmed(observed: &Observed, leader: Leader<'_>, voters: &VotingMembers) -> bool {
     let report = observed.member(leader.member).and_then(|member| member.report.as_ref());
     let is_joint = report.is_some_and(|report| report.changing && report.learners.is_empty());
-    !is_joint && is_complete(observed, &Voters::in_force(observed, voters))
+    !is_joint && is_complete(observed, &VotingMembers::in_force(observed, voters))
 }
 
-fn is_voter(observed: &Observed, member: &Member, voters: &Voters) -> bool {
+fn is_voter(observed: &Observed, member: &ObservedMember, voters: &VotingMembers) -> bool {
     observed.node_of(member).is_some_and(|node| voters.contains(node))
 }
 
@@ -52,17 +52,17 @@ pub fn next_actions(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-) -> (Vec<Action>, Option<String>) {
+) -> (Vec<GroupAction>, Option<String>) {
     let mut actions = Vec::new();
     let waits_for = match next(observed, leader, memory, now) {
         Ok(None) => None,
         Ok(Some(action)) => {
             let waits_for = match &action {
-                Action::ChangeMembership { reason, .. } => {
+                GroupAction::ChangeMembership { reason, .. } => {
                     actions.extend(membership::event(memory, false, "ChangingMembers", reason));
                     membership::requested(memory)
                 }
-                Action::StepDown { member, .. } => hands_over(member),
+                GroupAction::StepDown { member, .. } => hands_over(member),
                 _ => "cancelling a change that the spec no longer asks for".to_owned(),
             };
             actions.push(action);
@@ -79,7 +79,7 @@ fn hands_over(leader: &str) -> String {
 }
 
 /// One event if scaling takes long.
-fn report_delay(waits_for: Option<&str>, memory: &mut Memory, now: Moment) -> Option<Action> {
+fn report_delay(waits_for: Option<&str>, memory: &mut Memory, now: Moment) -> Option<GroupAction> {
     let Some(why) = waits_for else {
         memory.scaling = None;
         return None;
@@ -89,7 +89,7 @@ fn report_delay(waits_for: Option<&str>, memory: &mut Memory, now: Moment) -> Op
         return None;
     }
     scaling.reported = true;
-    Some(Action::Event { warning: true, reason: "ScalingDelayed", note: why.to_owned() })
+    Some(GroupAction::Event { warning: true, reason: "ScalingDelayed", note: why.to_owned() })
 }
 
 /// The next step towards the members that the spec asks for. The error says what it waits for.
@@ -98,7 +98,7 @@ fn next(
     leader: Option<Leader<'_>>,
     memory: &mut Memory,
     now: Moment,
-) -> Result<Option<Action>, String> {
+) -> Result<Option<GroupAction>, String> {
     let leader = leader.filter(|leader| leader.serving);
     let report = leader.and_then(|leader| observed.member(leader.member)?.report.as_ref());
     if let Some((leader, report)) = leader.zip(report)
@@ -106,7 +106,7 @@ fn next(
         && is_outdated_change(observed, report, memory)
     {
         memory.change = None;
-        return Ok(Some(Action::AbandonChange { member: leader.member.to_owned() }));
+        return Ok(Some(GroupAction::AbandonChange { member: leader.member.to_owned() }));
     }
     if is_complete(observed, &memory.voters) {
         return Ok(None);
@@ -175,7 +175,7 @@ fn wanted_voters(observed: &Observed, leader: &Report) -> Result<Vec<NodeId>, St
 }
 
 /// The next change on the way to these voters and this mode.
-fn next_change(spec: Replication, leader: &Report, wanted: Vec<NodeId>) -> (Vec<NodeId>, NewMode) {
+fn next_change(spec: GroupReplication, leader: &Report, wanted: Vec<NodeId>) -> (Vec<NodeId>, NewMode) {
     let (voters, mode) = (leader.voters.len(), spec.mode);
     match mode {
         _ if wanted.len() == 1 && leader.kind == SpecMode::Sync => (wanted, NewMode::WriteQuorum(1)),
@@ -190,7 +190,7 @@ fn next_change(spec: Replication, leader: &Report, wanted: Vec<NodeId>) -> (Vec<
 
 /// Fails while pods are outdated. Older brokers do not know how the mode of several members changes.
 fn check_versions(observed: &Observed) -> Result<(), String> {
-    let is_outdated = |member: &&Member| member.pod.as_ref().is_some_and(|pod| pod.outdated);
+    let is_outdated = |member: &&ObservedMember| member.pod.as_ref().is_some_and(|pod| pod.outdated);
     match observed.members.iter().find(is_outdated) {
         Some(member) => Err(format!("{} is outdated, and is replaced before the mode changes", member.name)),
         None => Ok(()),
@@ -219,7 +219,8 @@ fn check_copies(
     report: &Report,
     voters: &[NodeId],
 ) -> Result<(), String> {
-    let votes = |member: &&Member| observed.node_of(member).is_some_and(|node| report.voters.contains(&node));
+    let votes =
+        |member: &&ObservedMember| observed.node_of(member).is_some_and(|node| report.voters.contains(&node));
     if report.voters.iter().all(|voter| voters.contains(voter)) {
         return Ok(());
     }
@@ -231,8 +232,9 @@ fn check_copies(
         };
         return Err(format!("the copy of {} is needed, but it {problem}", member.name));
     }
-    let only_copy =
-        |member: &&Member| member.report.as_ref().is_some_and(|report| !report.quarantined.is_empty());
+    let only_copy = |member: &&ObservedMember| {
+        member.report.as_ref().is_some_and(|report| !report.quarantined.is_empty())
+    };
     match observed.leaving_members().filter(votes).find(only_copy) {
         Some(member) => Err(format!("{} has quarantined messages, which nobody else has", member.name)),
         None => Ok(()),

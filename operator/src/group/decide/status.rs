@@ -15,9 +15,9 @@ use super::{
     failover_ready::failover_ready,
     leader::{Leader, Leadership},
     lost_nodes,
-    observed::{DiskState, Member, Observed, Report, Role, refusal},
+    observed::{DiskState, Observed, ObservedMember, Report, Role, refusal},
     pod_failure, scaling, unknown,
-    voters::Voters,
+    voters::VotingMembers,
 };
 
 /// The reason for which the group waits.
@@ -90,7 +90,7 @@ pub fn conditions(
 pub fn build(
     observed: &Observed,
     leadership: Leadership<'_>,
-    voters: &Voters,
+    voters: &VotingMembers,
     waits: Waits<'_>,
 ) -> BrokerGroupStatus {
     let leader = leadership.healthy();
@@ -145,17 +145,17 @@ pub fn equal_except_progress(a: &BrokerGroupStatus, b: &BrokerGroupStatus) -> bo
 
 fn ready(
     observed: &Observed,
-    voters: &Voters,
+    voters: &VotingMembers,
     leader: Option<Leader<'_>>,
     waits: Waits<'_>,
 ) -> ConditionUpdate {
     let no = |reason, message: String| ConditionUpdate::new(condition::READY, false, reason, message);
     let all = observed.wanted_members().count();
     let unready = observed.wanted_members().filter(|m| m.pod.as_ref().is_none_or(|pod| !pod.ready));
-    let unready: Vec<&Member> = unready.collect();
+    let unready: Vec<&ObservedMember> = unready.collect();
     // No alert fires for a fence, so it must not hide the fault of another broker.
     let are_others_ready = unready.iter().all(|member| observed.is_fenced(&member.name));
-    let name = |member: &Member| match member
+    let name = |member: &ObservedMember| match member
         .pod
         .as_ref()
         .filter(|pod| pod.deleting)
@@ -187,7 +187,7 @@ fn ready(
     if leader.is_some_and(|leader| !scaling::is_confirmed(observed, leader, voters)) {
         return no(reason::SCALING, "the leader has not confirmed the last change of the members".to_owned());
     }
-    let outdated = |member: &&Member| member.pod.as_ref().is_some_and(|pod| pod.outdated);
+    let outdated = |member: &&ObservedMember| member.pod.as_ref().is_some_and(|pod| pod.outdated);
     let old = observed.wanted_members().filter(outdated).count();
     let restarts =
         (old > 0).then(|| format!("{old} of {all} brokers run an outdated version or configuration"));
@@ -205,7 +205,9 @@ fn ready(
 fn fenced(observed: &Observed) -> Option<String> {
     let describe = |name: &String| match observed.member(name) {
         None => format!("{name} is to be fenced, but there is no such broker"),
-        Some(Member { report: Some(_), .. }) => format!("{name} is to be fenced, but its broker still runs"),
+        Some(ObservedMember { report: Some(_), .. }) => {
+            format!("{name} is to be fenced, but its broker still runs")
+        }
         Some(_) => format!("{name} is fenced"),
     };
     let fenced: Vec<_> = observed.actions.fenced.iter().map(describe).collect();
@@ -215,7 +217,7 @@ fn fenced(observed: &Observed) -> Option<String> {
 fn writable(
     observed: &Observed,
     leadership: Leadership<'_>,
-    voters: &Voters,
+    voters: &VotingMembers,
     blocked: Option<&str>,
 ) -> ConditionUpdate {
     let no = |reason, message: &str| ConditionUpdate::new(condition::WRITABLE, false, reason, message);
@@ -241,7 +243,7 @@ fn writable(
 fn resource_problem(
     observed: &Observed,
     leader: Leader<'_>,
-    voters: &Voters,
+    voters: &VotingMembers,
 ) -> Option<(&'static str, String)> {
     let answering = || observed.reports().filter(|(_, report)| voters.includes(report));
     let with = |disk: DiskState| -> Vec<&str> {

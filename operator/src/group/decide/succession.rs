@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mainstay_crds::group::FailoverRecord;
 
 use super::{
-    action::Action,
+    action::GroupAction,
     leader::Leader,
     memory::Memory,
     observed::{Moment, Observed},
@@ -55,11 +55,11 @@ pub(super) fn report(
     memory: &Memory,
     gone_since: Option<Moment>,
     now: Moment,
-    actions: &mut Vec<Action>,
+    actions: &mut Vec<GroupAction>,
 ) -> Option<FailoverRecord> {
     let (to, epoch) = (leader.member, leader.epoch.number);
     let mut planned = |reason: &'static str, note: String| -> Option<FailoverRecord> {
-        actions.push(Action::Event { warning: false, reason, note });
+        actions.push(GroupAction::Event { warning: false, reason, note });
         None
     };
     let Some(from) = observed.recorded.leader.clone() else {
@@ -83,7 +83,7 @@ pub(super) fn report(
     let without =
         duration_ms.map_or_else(String::new, |millis| format!("; at most {millis} ms without a leader"));
     let note = format!("{to} leads, epoch {epoch}; {from} failed{without}");
-    actions.push(Action::Event { warning: true, reason: "FailedOver", note });
+    actions.push(GroupAction::Event { warning: true, reason: "FailedOver", note });
     let reason = observed
         .recorded
         .order

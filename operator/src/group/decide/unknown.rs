@@ -9,16 +9,16 @@ use mainstay_crds::{
 use super::{
     leader::Leadership,
     memory::{Memory, SILENCE_TOLERANCE},
-    observed::{Member, Moment, Observed, refusal},
+    observed::{Moment, Observed, ObservedMember, refusal},
     status::ConditionUpdate,
-    voters::Voters,
+    voters::VotingMembers,
 };
 
 /// Changes the conditions that miss a leader to unknown, if one may be among the brokers that have not answered.
 pub(super) fn doubt_missing_leader(
     observed: &Observed,
     leadership: Leadership<'_>,
-    voters: &Voters,
+    voters: &VotingMembers,
     updates: &mut [ConditionUpdate],
 ) {
     let silence = hidden_leader(observed, leadership, voters);
@@ -33,7 +33,7 @@ pub(super) fn doubt_missing_leader(
 }
 
 /// Says why there may be a leader that the operator does not see.
-fn hidden_leader(observed: &Observed, leadership: Leadership<'_>, voters: &Voters) -> Option<String> {
+fn hidden_leader(observed: &Observed, leadership: Leadership<'_>, voters: &VotingMembers) -> Option<String> {
     match leadership {
         Leadership::Healthy(_) => None,
         Leadership::ReportedByFollowers => {
@@ -59,9 +59,11 @@ pub(super) fn await_first_answers(
     status: &mut BrokerGroupStatus,
 ) {
     let recorded = &completed.recorded;
-    let is_late =
-        |member: &Member| member.report.is_none() && memory.silent_for(&member.name, now) < SILENCE_TOLERANCE;
-    let is_unchanged = |member: &Member| runs(member) && member.pod.as_ref().is_some_and(|pod| !pod.outdated);
+    let is_late = |member: &ObservedMember| {
+        member.report.is_none() && memory.silent_for(&member.name, now) < SILENCE_TOLERANCE
+    };
+    let is_unchanged =
+        |member: &ObservedMember| runs(member) && member.pod.as_ref().is_some_and(|pod| !pod.outdated);
     if completed.members.iter().any(is_late)
         && completed.members.iter().all(is_unchanged)
         && recorded.observed_generation == completed.generation
@@ -72,6 +74,6 @@ pub(super) fn await_first_answers(
     }
 }
 
-fn runs(member: &Member) -> bool {
+fn runs(member: &ObservedMember) -> bool {
     member.pod.as_ref().is_some_and(|pod| pod.ready && !pod.deleting)
 }

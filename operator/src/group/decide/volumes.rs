@@ -5,10 +5,10 @@
 //! commit, and only if the volume has no quarantined messages.
 
 use super::{
-    action::Action,
+    action::GroupAction,
     leader::Leader,
     memory::Memory,
-    observed::{Epoch, Member, Observed},
+    observed::{Epoch, Observed, ObservedMember},
     rollout, scaling,
 };
 
@@ -45,7 +45,7 @@ pub struct Move {
 }
 
 /// The outdated claims of the pods that stay.
-fn claims(observed: &Observed) -> impl Iterator<Item = (&Member, &OutdatedClaim)> {
+fn claims(observed: &Observed) -> impl Iterator<Item = (&ObservedMember, &OutdatedClaim)> {
     observed.wanted_members().filter_map(|member| {
         Some((member, observed.outdated_claims.iter().find(|claim| claim.member == member.name)?))
     })
@@ -66,7 +66,7 @@ fn obstacle(observed: &Observed, memory: &Memory) -> Option<String> {
     if let Some((member, _)) = observed.reports().find(|(_, report)| Some(report.last_epoch) != newest) {
         return Some(format!("{} has not caught up", member.name));
     }
-    let has_failed = |(member, claim): &(&Member, &OutdatedClaim)| {
+    let has_failed = |(member, claim): &(&ObservedMember, &OutdatedClaim)| {
         memory.last_move.as_ref().zip(member.pod.as_ref()).is_some_and(|(last, pod)| {
             last.claim == **claim && last.attempts >= MAX_ATTEMPTS && last.pod_uid != pod.uid
         })
@@ -74,7 +74,7 @@ fn obstacle(observed: &Observed, memory: &Memory) -> Option<String> {
     if let Some((member, _)) = claims(observed).find(has_failed) {
         return Some(format!("the claim of {} could not be deleted; annotate it to try again", member.name));
     }
-    let has_only_copy = |member: &&Member| match &member.report {
+    let has_only_copy = |member: &&ObservedMember| match &member.report {
         Some(report) => !report.quarantined.is_empty(),
         None => observed.recorded.quarantined.iter().any(|tail| tail.pod == member.name),
     };
@@ -83,19 +83,24 @@ fn obstacle(observed: &Observed, memory: &Memory) -> Option<String> {
 }
 
 /// Whether the rollout should evict this pod for its volume. A claim that is being deleted goes before all others.
-pub(super) fn is_due(observed: &Observed, memory: &Memory, member: &Member) -> bool {
-    let is_own = |(other, _): (&Member, &OutdatedClaim)| other.name == member.name;
+pub(super) fn is_due(observed: &Observed, memory: &Memory, member: &ObservedMember) -> bool {
+    let is_own = |(other, _): (&ObservedMember, &OutdatedClaim)| other.name == member.name;
     let deleting = claims(observed).find(|(_, claim)| claim.state == ClaimState::Deleting);
     deleting.map_or_else(|| claims(observed).any(is_own), is_own) && obstacle(observed, memory).is_none()
 }
 
 /// Whether the volume would go with the pod, because its claim is being deleted.
-pub(super) fn goes_with_pod(observed: &Observed, member: &Member) -> bool {
+pub(super) fn goes_with_pod(observed: &Observed, member: &ObservedMember) -> bool {
     claims(observed).any(|(other, claim)| other.name == member.name && claim.state == ClaimState::Deleting)
 }
 
 /// Remembers that the rollout evicts this follower of a healthy group, if its volume may go with it.
-pub(super) fn note_eviction(observed: &Observed, leader: Leader<'_>, memory: &mut Memory, member: &Member) {
+pub(super) fn note_eviction(
+    observed: &Observed,
+    leader: Leader<'_>,
+    memory: &mut Memory,
+    member: &ObservedMember,
+) {
     let claim = observed.outdated_claims.iter().find(|claim| claim.member == member.name);
     let Some((claim, pod)) = claim.zip(member.pod.as_ref()).filter(|_| is_due(observed, memory, member))
     else {
@@ -113,7 +118,7 @@ pub(super) fn next_action(
     observed: &Observed,
     leader: Option<Leader<'_>>,
     memory: &Memory,
-) -> Option<Action> {
+) -> Option<GroupAction> {
     let (_, claim) = claims(observed).find(|(member, claim)| match claim.state {
         ClaimState::Pending => true,
         ClaimState::Bound => {
@@ -122,15 +127,15 @@ pub(super) fn next_action(
         }
         ClaimState::Deleting => false,
     })?;
-    Some(Action::DeleteClaim { member: claim.member.clone(), version: claim.version.clone() })
+    Some(GroupAction::DeleteClaim { member: claim.member.clone(), version: claim.version.clone() })
 }
 
 /// Whether this pod stops for its move, under the same leader, and all others have what that leader had then.
-fn is_dispensable(observed: &Observed, leader: Leader<'_>, memory: &Memory, member: &Member) -> bool {
+fn is_dispensable(observed: &Observed, leader: Leader<'_>, memory: &Memory, member: &ObservedMember) -> bool {
     let Some(eviction) = memory.last_move.as_ref().filter(|eviction| eviction.epoch == leader.epoch) else {
         return false;
     };
-    let is_healthy = |other: &Member| {
+    let is_healthy = |other: &ObservedMember| {
         other.pod.as_ref().is_some_and(|pod| pod.ready && !pod.deleting)
             && other.report.as_ref().is_some_and(|report| {
                 memory.voters.includes(report)

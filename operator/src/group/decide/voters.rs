@@ -1,31 +1,35 @@
 //! The membership in force: which nodes vote, and how many of them make a quorum. Decisions go by it and not by the
 //! spec, which may ask for other members already.
 
-use mainstay_crds::{cluster::Mode as SpecMode, group::RecordedVoters};
+use mainstay_crds::{cluster::SpecMode, group::RecordedVoters};
 
 use super::{
     leader,
-    observed::{Mode, NodeId, Observed, Replication, Report, Role},
+    observed::{GroupReplication, Mode, NodeId, Observed, Report, Role},
     status::signed,
 };
 
 /// The members that vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Voters {
+pub struct VotingMembers {
     /// Version of the membership.
     version: u64,
-    pub replication: Replication,
+    pub replication: GroupReplication,
     /// Their nodes. Empty while no leader has reported them.
     nodes: Vec<NodeId>,
 }
 
-impl Default for Voters {
+impl Default for VotingMembers {
     fn default() -> Self {
-        Self { version: 0, replication: Replication { replicas: 0, mode: Mode::Raft }, nodes: Vec::new() }
+        Self {
+            version: 0,
+            replication: GroupReplication { replicas: 0, mode: Mode::Raft },
+            nodes: Vec::new(),
+        }
     }
 }
 
-impl Voters {
+impl VotingMembers {
     /// The leader knows them. Without a leader, they are those that the `last` one reported, unless a broker knows a
     /// newer membership by now.
     pub(super) fn in_force(observed: &Observed, last: &Self) -> Self {
@@ -33,7 +37,7 @@ impl Voters {
         let report = leader.and_then(|leader| observed.member(leader.member)?.report.as_ref());
         if let Some(report) = report.filter(|report| !report.voters.is_empty()) {
             let (version, nodes) = (report.membership_version, report.voters.clone());
-            let replication = Replication::new(report.kind, nodes.len(), quorum(report.write_quorum));
+            let replication = GroupReplication::new(report.kind, nodes.len(), quorum(report.write_quorum));
             return Self { version, replication, nodes };
         }
         let known = if last.nodes.is_empty() { Self::recorded(observed) } else { Some(last.clone()) };
@@ -53,12 +57,12 @@ impl Voters {
     }
 
     /// The mode that decides about elections. A leader that was lost may have changed it without the others.
-    fn without_leader(&self, observed: &Observed, newest: Option<&Report>) -> Replication {
+    fn without_leader(&self, observed: &Observed, newest: Option<&Report>) -> GroupReplication {
         // During a replacement, the leader reports the lost and the new node of one pod. No quorum needs both.
         let replicas = self.replication.replicas.min(observed.member_pods());
         match newest.filter(|report| report.kind != SpecMode::None) {
-            Some(report) => Replication::new(report.kind, replicas, quorum(report.write_quorum)),
-            None => Replication { replicas, ..self.replication },
+            Some(report) => GroupReplication::new(report.kind, replicas, quorum(report.write_quorum)),
+            None => GroupReplication { replicas, ..self.replication },
         }
     }
 
@@ -66,14 +70,14 @@ impl Voters {
     fn unknown(observed: &Observed, newest: Option<&Report>) -> Self {
         let pods = observed.member_pods();
         let mode = match newest.filter(|report| report.kind != SpecMode::None) {
-            Some(report) => Replication::new(report.kind, pods, quorum(report.write_quorum)).mode,
+            Some(report) => GroupReplication::new(report.kind, pods, quorum(report.write_quorum)).mode,
             None => observed.wanted.mode,
         };
         // In mode Sync, an election waits for a quorum of the voters, which members that have left would never join.
         let left = if matches!(mode, Mode::Sync { .. }) { learners(observed) } else { 0 };
         // A new voter reports as a learner until it has a leader, so count at least a write quorum of voters.
         let replicas = pods.saturating_sub(left).max(newest.map_or(1, |report| report.write_quorum.max(1)));
-        Self { version: 0, replication: Replication { replicas, mode }, nodes: Vec::new() }
+        Self { version: 0, replication: GroupReplication { replicas, mode }, nodes: Vec::new() }
     }
 
     /// The voters in the recorded status.
@@ -81,7 +85,7 @@ impl Voters {
         let RecordedVoters { version, mode, write_quorum, node_ids } = observed.recorded.voters.as_ref()?;
         let nodes: Option<Vec<NodeId>> = node_ids.iter().map(|node| node.parse().ok()).collect();
         let nodes = nodes?;
-        let replication = Replication::new(*mode, nodes.len(), u32::try_from(*write_quorum).ok()?);
+        let replication = GroupReplication::new(*mode, nodes.len(), u32::try_from(*write_quorum).ok()?);
         Some(Self { version: u64::try_from(*version).ok()?, replication, nodes })
     }
 
@@ -111,7 +115,7 @@ impl Voters {
 
     /// How many must have an entry before it is committed. Brokers that have left may still count in `min_in_sync`.
     pub fn write_quorum(&self) -> usize {
-        let Replication { replicas, mode } = self.replication;
+        let GroupReplication { replicas, mode } = self.replication;
         mode.write_quorum(replicas).min(replicas)
     }
 

@@ -12,17 +12,17 @@ mod rbac;
 use std::{sync::Arc, time::Duration};
 
 use mainstay_operator::{
-    context::{Clock, Context, Settings},
+    context::{Context, OperatorClock, OperatorSettings},
     leader_election::elector::ActiveLease,
-    metrics::Metrics,
+    metrics::OperatorMetrics,
 };
 
 /// The context of an operator that is always active.
 pub fn context(client: kube::Client, control_port: u16) -> Context {
-    let clock = Clock::start();
+    let clock = OperatorClock::start();
     let active_lease = ActiveLease::new(clock);
     active_lease.hold_forever();
-    let settings = Settings {
+    let settings = OperatorSettings {
         broker_image: "mainstay-broker:test".to_owned(),
         domain: "cluster.local".to_owned(),
         namespace: "mainstay-system".to_owned(),
@@ -33,7 +33,7 @@ pub fn context(client: kube::Client, control_port: u16) -> Context {
     Context {
         client,
         active_lease,
-        metrics: Arc::new(Metrics::default()),
+        metrics: Arc::new(OperatorMetrics::default()),
         settings: Arc::new(settings),
         clock,
     }

@@ -25,19 +25,19 @@ use tonic::Code;
 use tonic::Status;
 
 use super::Directory;
-use super::Identity;
+use super::HelloIdentity;
 use super::JoinStatusReceiver;
 use super::MAX_MESSAGE_BYTES;
 use super::Outbox;
 use super::outbox::SendQueueReceiver;
 use super::wire;
-use crate::config::Member;
+use crate::config::MemberConfig;
 use crate::host::Input;
 use crate::host::Inputs;
 use crate::peers::AddressWatch;
 use crate::peers::ClusterAddresses;
-use crate::peers::Credentials;
 use crate::peers::PeerChannel;
+use crate::peers::PeerCredentials;
 use crate::peers::connect;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,8 +51,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// Connects to the other brokers of the group. Each connection has a clone of its own.
 #[derive(Debug, Clone)]
 pub struct Connector {
-    pub own: Identity,
-    pub credentials: Credentials,
+    pub own: HelloIdentity,
+    pub credentials: PeerCredentials,
     pub join_status: JoinStatusReceiver,
     pub directory: Arc<Directory>,
     pub outbox: Outbox,
@@ -95,7 +95,7 @@ impl From<tonic::transport::Error> for ConnectionError {
     }
 }
 
-type Client = ReplicationClient<PeerChannel>;
+type ReplicationPeer = ReplicationClient<PeerChannel>;
 
 /// An open connection. The replica learns when it ends, even if its task is aborted.
 struct Connected<'a> {
@@ -114,7 +114,7 @@ impl Connector {
     /// Connects to every other broker of the group until the broker stops. When the addresses change, only the
     /// connections concerned are replaced.
     pub async fn run(self, mut addresses: AddressWatch) {
-        let mut connections: Vec<(Member, JoinHandle<()>)> = Vec::new();
+        let mut connections: Vec<(MemberConfig, JoinHandle<()>)> = Vec::new();
         while !self.stop.is_cancelled() {
             let members = self.others(&addresses.borrow_and_update());
             for (_, gone) in connections.extract_if(.., |(member, _)| !members.contains(member)) {
@@ -139,14 +139,14 @@ impl Connector {
     }
 
     /// The other brokers of this group.
-    fn others(&self, addresses: &ClusterAddresses) -> Vec<Member> {
+    fn others(&self, addresses: &ClusterAddresses) -> Vec<MemberConfig> {
         let group = addresses.group(GroupId(self.own.group));
         let members = group.into_iter().flat_map(|group| &group.members);
         members.filter(|member| member.name != self.own.member).cloned().collect()
     }
 
     /// Keeps the connection to `member` open until the broker stops.
-    async fn stay_connected(self, member: Member) {
+    async fn stay_connected(self, member: MemberConfig) {
         let stop = self.stop.clone();
         tokio::select! {
             () = self.reconnect_forever(&member) => {}
@@ -154,7 +154,7 @@ impl Connector {
         }
     }
 
-    async fn reconnect_forever(&self, member: &Member) {
+    async fn reconnect_forever(&self, member: &MemberConfig) {
         let mut down_since = Instant::now();
         let mut last = String::new();
         loop {
@@ -181,7 +181,7 @@ impl Connector {
     }
 
     /// One connection, until it ends. Sets `identified` once the member has answered `Hello`.
-    async fn session(&self, member: &Member, identified: &mut bool) -> Result<(), ConnectionError> {
+    async fn session(&self, member: &MemberConfig, identified: &mut bool) -> Result<(), ConnectionError> {
         let channel = connect(&member.address, self.credentials.clone()).await?;
         let mut client = ReplicationClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -205,14 +205,18 @@ impl Connector {
     }
 
     /// Repeats `Hello` for ever. The answers tell a broker that it was removed if the leader could not.
-    async fn update_directory(&self, mut client: Client, member: &Member) {
+    async fn update_directory(&self, mut client: ReplicationPeer, member: &MemberConfig) {
         loop {
             sleep(UPDATE_INTERVAL).await;
             let _ = self.hello(&mut client, member).await;
         }
     }
 
-    async fn hello(&self, client: &mut Client, member: &Member) -> Result<KnownPeer, ConnectionError> {
+    async fn hello(
+        &self,
+        client: &mut ReplicationPeer,
+        member: &MemberConfig,
+    ) -> Result<KnownPeer, ConnectionError> {
         let request = HelloRequest {
             cluster: self.own.cluster.clone(),
             group: self.own.group,
@@ -234,7 +238,7 @@ impl Connector {
     /// Sends the messages in `queue` until either side closes the connection.
     async fn deliver(
         &self,
-        client: &mut Client,
+        client: &mut ReplicationPeer,
         to: NodeId,
         queue: SendQueueReceiver,
     ) -> Result<(), ConnectionError> {

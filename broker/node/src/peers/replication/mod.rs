@@ -31,7 +31,7 @@ pub(crate) type JoinStatusReceiver = watch::Receiver<JoinStatus>;
 
 /// The identity that a replica sends in `Hello`.
 #[derive(Debug, Clone)]
-pub struct Identity {
+pub struct HelloIdentity {
     pub cluster: String,
     pub group: u32,
     pub member: String,

@@ -18,7 +18,7 @@ use tonic::Response;
 use tonic::Status;
 use tonic::Streaming;
 
-use super::Identity;
+use super::HelloIdentity;
 use super::JoinStatusReceiver;
 use super::MAX_MESSAGE_BYTES;
 use super::snapshot_transfer::TransferReceiver;
@@ -28,7 +28,7 @@ use crate::host::Inputs;
 
 #[derive(Debug)]
 pub struct ReplicationService {
-    own: Identity,
+    own: HelloIdentity,
     join_status: JoinStatusReceiver,
     inputs: Inputs,
     snapshots: SnapshotStore,
@@ -37,7 +37,7 @@ pub struct ReplicationService {
 
 impl ReplicationService {
     pub fn server(
-        own: Identity,
+        own: HelloIdentity,
         join_status: JoinStatusReceiver,
         inputs: Inputs,
         snapshots: SnapshotStore,

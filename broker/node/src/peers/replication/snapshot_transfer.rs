@@ -32,7 +32,7 @@ use crate::host::TransferError;
 use crate::host::TransferId;
 use crate::host::TransferStep;
 use crate::peers::AddressWatch;
-use crate::peers::Credentials;
+use crate::peers::PeerCredentials;
 use crate::peers::connect;
 
 /// Approximate size of one message in bytes.
@@ -68,11 +68,11 @@ impl From<SendError> for TransferFailure {
 #[derive(Debug, Clone)]
 pub(crate) struct TransferSender {
     addresses: AddressWatch,
-    credentials: Credentials,
+    credentials: PeerCredentials,
 }
 
 impl TransferSender {
-    pub(crate) const fn new(addresses: AddressWatch, credentials: Credentials) -> Self {
+    pub(crate) const fn new(addresses: AddressWatch, credentials: PeerCredentials) -> Self {
         Self { addresses, credentials }
     }
 
@@ -214,6 +214,6 @@ fn storage(error: SnapshotError) -> Status {
     Status::internal(error.to_string())
 }
 
-fn malformed(error: wire::WireError) -> Status {
+fn malformed(error: wire::MalformedMessage) -> Status {
     Status::invalid_argument(format!("malformed snapshot transfer: {error}"))
 }

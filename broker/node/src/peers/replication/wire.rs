@@ -29,7 +29,7 @@ use crate::host::SnapshotOffer;
 
 /// Why a message is malformed.
 #[derive(Debug, thiserror::Error)]
-pub enum WireError {
+pub enum MalformedMessage {
     #[error("{0} is missing")]
     Missing(&'static str),
     #[error("batch {position} of the message: {error}")]
@@ -106,9 +106,9 @@ pub(crate) fn health(envelope: &proto::Envelope) -> PeerHealth {
 }
 
 /// The sender and its message.
-pub fn decode(envelope: proto::Envelope) -> Result<(NodeId, Message), WireError> {
-    let from = NodeId::new(envelope.from).ok_or(WireError::Missing("from"))?;
-    let message = match envelope.message.ok_or(WireError::Missing("message"))? {
+pub fn decode(envelope: proto::Envelope) -> Result<(NodeId, Message), MalformedMessage> {
+    let from = NodeId::new(envelope.from).ok_or(MalformedMessage::Missing("from"))?;
+    let message = match envelope.message.ok_or(MalformedMessage::Missing("message"))? {
         envelope::Message::VoteRequest(request) => Message::VoteRequest(VoteRequest {
             epoch: epoch_of(request.epoch)?,
             pre_vote: request.pre_vote,
@@ -153,10 +153,10 @@ pub(crate) fn encode_offer(to: NodeId, offer: &SnapshotOffer) -> proto::RefillBe
     }
 }
 
-pub(crate) fn decode_offer(begin: proto::RefillBegin) -> Result<SnapshotOffer, WireError> {
-    let base = |what, bytes| LogBase::from_bytes(bytes).ok_or(WireError::Base(what));
+pub(crate) fn decode_offer(begin: proto::RefillBegin) -> Result<SnapshotOffer, MalformedMessage> {
+    let base = |what, bytes| LogBase::from_bytes(bytes).ok_or(MalformedMessage::Base(what));
     Ok(SnapshotOffer {
-        from: NodeId::new(begin.from).ok_or(WireError::Missing("from"))?,
+        from: NodeId::new(begin.from).ok_or(MalformedMessage::Missing("from"))?,
         epoch: epoch_of(begin.epoch)?,
         round: begin.round,
         log_base: base("log_base", begin.log_base)?,
@@ -164,7 +164,7 @@ pub(crate) fn decode_offer(begin: proto::RefillBegin) -> Result<SnapshotOffer, W
     })
 }
 
-fn append_of(request: &proto::AppendRequest) -> Result<Append, WireError> {
+fn append_of(request: &proto::AppendRequest) -> Result<Append, MalformedMessage> {
     let header = AppendHeader {
         epoch: epoch_of(request.epoch)?,
         prev: entry_of(request.prev)?,
@@ -178,13 +178,13 @@ fn append_of(request: &proto::AppendRequest) -> Result<Append, WireError> {
 }
 
 /// Decodes and verifies each batch.
-pub(crate) fn decode_batches(batches: &[Bytes]) -> Result<Vec<Batch>, WireError> {
+pub(crate) fn decode_batches(batches: &[Bytes]) -> Result<Vec<Batch>, MalformedMessage> {
     let batches = batches.iter().enumerate().map(|(position, bytes)| {
-        let batch = Batch::decode(bytes).map_err(|error| WireError::Batch { position, error })?;
+        let batch = Batch::decode(bytes).map_err(|error| MalformedMessage::Batch { position, error })?;
         if batch.bytes().len() == bytes.len() {
             Ok(batch)
         } else {
-            Err(WireError::Batch { position, error: BatchError::BadRecords })
+            Err(MalformedMessage::Batch { position, error: BatchError::BadRecords })
         }
     });
     batches.collect()
@@ -198,24 +198,24 @@ fn entry(id: EntryId) -> proto::EntryId {
     proto::EntryId { epoch: Some(epoch(id.epoch)), index: id.index.0 }
 }
 
-fn epoch_of(epoch: Option<proto::Epoch>) -> Result<Epoch, WireError> {
-    let epoch = epoch.ok_or(WireError::Missing("epoch"))?;
+fn epoch_of(epoch: Option<proto::Epoch>) -> Result<Epoch, MalformedMessage> {
+    let epoch = epoch.ok_or(MalformedMessage::Missing("epoch"))?;
     let epoch = Epoch { number: epoch.number, candidate: epoch.candidate };
     in_range(EntryId { epoch, index: LogIndex::ZERO }).map(|id| id.epoch)
 }
 
-fn entry_of(id: Option<proto::EntryId>) -> Result<EntryId, WireError> {
-    let id = id.ok_or(WireError::Missing("entry id"))?;
+fn entry_of(id: Option<proto::EntryId>) -> Result<EntryId, MalformedMessage> {
+    let id = id.ok_or(MalformedMessage::Missing("entry id"))?;
     in_range(EntryId { epoch: epoch_of(id.epoch)?, index: LogIndex(id.index) })
 }
 
-fn index_of(index: u64) -> Result<LogIndex, WireError> {
+fn index_of(index: u64) -> Result<LogIndex, MalformedMessage> {
     in_range(EntryId { epoch: Epoch::ZERO, index: LogIndex(index) }).map(|id| id.index)
 }
 
 /// Checks that the core can still increase the epoch and the index without an overflow.
-const fn in_range(id: EntryId) -> Result<EntryId, WireError> {
-    if id.is_in_range() { Ok(id) } else { Err(WireError::OutOfRange(id)) }
+const fn in_range(id: EntryId) -> Result<EntryId, MalformedMessage> {
+    if id.is_in_range() { Ok(id) } else { Err(MalformedMessage::OutOfRange(id)) }
 }
 
 #[cfg(test)]
@@ -316,7 +316,7 @@ mod tests {
             let mut bytes = request.batches[0].to_vec();
             bytes[flip] ^= 1;
             request.batches[0] = bytes.into();
-            assert!(matches!(decode(envelope), Err(WireError::Batch { position: 0, .. })));
+            assert!(matches!(decode(envelope), Err(MalformedMessage::Batch { position: 0, .. })));
         }
     }
 }

@@ -6,9 +6,9 @@ mod stalls;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use mainstay_broker::{Addresses, Broker, Ports};
+use mainstay_broker::{BoundAddresses, Broker, Ports};
 use mainstay_messaging::{Command, CreateTopic, Outcome, QueueCount, TopicKind, TopicName};
-use mainstay_node::config::{BrokerGroup, Config, Listen, Member};
+use mainstay_node::config::{BrokerGroup, Config, Listen, MemberConfig};
 use mainstay_node::host::GroupHandle;
 use mainstay_proto::control::{BrokerAddress, Departure, GroupAddresses, SetAddressesRequest};
 use mainstay_record::GroupId;
@@ -25,7 +25,7 @@ pub(crate) use stalls::repeat_if_stalled;
 #[derive(Debug)]
 pub(crate) struct Server {
     broker: Broker,
-    addresses: Addresses,
+    addresses: BoundAddresses,
     data: TempDir,
     config: Config,
 }
@@ -60,7 +60,7 @@ pub(crate) async fn start_pair_with(change: impl Fn(&mut Config)) -> [Server; 2]
         id: GroupId(id as u32),
         address: format!("pair-{id}.test:8081"),
         external_address: None,
-        members: vec![Member {
+        members: vec![MemberConfig {
             name: format!("pair-{id}-0"),
             address: internal.local_addr().unwrap().to_string(),
         }],
@@ -87,8 +87,8 @@ pub(crate) async fn stop_pair([first, second]: [Server; 2]) {
 }
 
 /// A broker group with one member.
-fn group_of_one(id: u32, member: &str, addresses: Addresses) -> BrokerGroup {
-    let member = Member { name: member.to_owned(), address: addresses.internal.to_string() };
+fn group_of_one(id: u32, member: &str, addresses: BoundAddresses) -> BrokerGroup {
+    let member = MemberConfig { name: member.to_owned(), address: addresses.internal.to_string() };
     BrokerGroup {
         id: GroupId(id),
         address: addresses.client.to_string(),
@@ -176,8 +176,10 @@ impl Server {
 
     /// Tells this broker of all broker groups that the other one knows, and whether that one's group leaves.
     pub(crate) async fn learn_groups_of(&self, other: &Self, departure: Departure) {
-        let member =
-            |member: &Member| BrokerAddress { member: member.name.clone(), address: member.address.clone() };
+        let member = |member: &MemberConfig| BrokerAddress {
+            member: member.name.clone(),
+            address: member.address.clone(),
+        };
         let group = |group: &BrokerGroup| GroupAddresses {
             address: group.address.clone(),
             external_address: group.external_address.clone(),

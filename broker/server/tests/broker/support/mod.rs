@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_broker::{Addresses, Broker, BrokerError, Ports};
+use mainstay_broker::{BoundAddresses, Broker, BrokerError, Ports};
 use mainstay_node::config::Config;
 use mainstay_node::host::{GroupHandle, GroupView, Status};
 use mainstay_proto::control::admin_client::AdminClient;
@@ -71,7 +71,7 @@ pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) fs: MemFileSystem,
     pub(crate) broker: Option<Broker>,
-    pub(crate) addresses: Option<Addresses>,
+    pub(crate) addresses: Option<BoundAddresses>,
     /// The folder with its certificate for the internal port, and whether it has a token. Both apply at its next start.
     pub(crate) tls_dir: Option<tempfile::TempDir>,
     pub(crate) has_token: bool,

@@ -1,7 +1,7 @@
 //! Authentication in tests: a broker that requires credentials, its administrator, and users.
 
 use mainstay_messaging::{ChangeUser, Command, CreateUser, DeleteUser, Rights, UserName, UserSecret};
-use mainstay_node::config::{Administrator, Auth, Config};
+use mainstay_node::config::{Administrator, AuthConfig, Config};
 
 use crate::client::Client;
 use crate::server::Server;
@@ -13,7 +13,8 @@ pub(crate) const NEW_SECRET: &str = "a-new-secret";
 pub(crate) fn with_auth(config: &mut Config) {
     let name = UserName::new(ADMIN.0).unwrap();
     let secret = UserSecret::new(ADMIN.1).unwrap();
-    config.auth = Some(Auth { admin: Some(Administrator { name, secret }.into()), ..Auth::default() });
+    config.auth =
+        Some(AuthConfig { admin: Some(Administrator { name, secret }.into()), ..AuthConfig::default() });
 }
 
 pub(crate) fn admin(server: &Server) -> Client {

@@ -59,14 +59,14 @@ struct DirNode {
 }
 
 #[derive(Debug, Clone)]
-enum Node {
+enum Inode {
     File(FileNode),
     Dir(DirNode),
 }
 
 /// A file that was moved to another folder and whose new name is not durable yet.
 #[derive(Debug, Clone)]
-struct Move {
+struct UnsyncedMove {
     ino: Ino,
     from: Ino,
     name: OsString,
@@ -75,17 +75,17 @@ struct Move {
 
 /// All files and folders. Files without a name stay while the process lives, because open handles may still use them.
 #[derive(Debug, Clone)]
-pub(super) struct Disk {
-    nodes: BTreeMap<Ino, Node>,
+pub(super) struct MemDisk {
+    nodes: BTreeMap<Ino, Inode>,
     next: Ino,
     /// Files that were moved between folders. If a power failure takes the new name, the old one comes back.
-    moved: Vec<Move>,
+    moved: Vec<UnsyncedMove>,
 }
 
-impl Disk {
+impl MemDisk {
     pub(super) fn new() -> Self {
         Self {
-            nodes: BTreeMap::from([(ROOT, Node::Dir(DirNode::default()))]),
+            nodes: BTreeMap::from([(ROOT, Inode::Dir(DirNode::default()))]),
             next: ROOT + 1,
             moved: Vec::new(),
         }
@@ -102,8 +102,8 @@ impl Disk {
     /// The current name of a file.
     pub(super) fn name_of(&self, ino: Ino) -> Option<OsString> {
         self.nodes.values().find_map(|node| match node {
-            Node::Dir(dir) => dir.current.iter().find(|(_, of)| **of == ino).map(|(name, _)| name.clone()),
-            Node::File(_) => None,
+            Inode::Dir(dir) => dir.current.iter().find(|(_, of)| **of == ino).map(|(name, _)| name.clone()),
+            Inode::File(_) => None,
         })
     }
 
@@ -114,17 +114,17 @@ impl Disk {
     }
 
     pub(super) fn create_file(&mut self, path: &Path) -> io::Result<Ino> {
-        self.link(path, Node::File(FileNode::default()))
+        self.link(path, Inode::File(FileNode::default()))
     }
 
     pub(super) fn create_dir(&mut self, path: &Path) -> io::Result<()> {
         match self.lookup(path) {
             Ok(ino) => self.dir(ino).map(drop),
-            Err(_) => self.link(path, Node::Dir(DirNode::default())).map(drop),
+            Err(_) => self.link(path, Inode::Dir(DirNode::default())).map(drop),
         }
     }
 
-    fn link(&mut self, path: &Path, node: Node) -> io::Result<Ino> {
+    fn link(&mut self, path: &Path, node: Inode) -> io::Result<Ino> {
         let ino = self.next;
         let (dir, name) = self.parent(path)?;
         if dir.current.contains_key(name) {
@@ -158,7 +158,7 @@ impl Disk {
         let (dir, old) = self.parent(from)?;
         dir.change(NameChange::Unlink(old.to_owned()));
         let name = old.to_owned();
-        self.moved.push(Move { ino, from: folder, name, to: target });
+        self.moved.push(UnsyncedMove { ino, from: folder, name, to: target });
         Ok(())
     }
 
@@ -223,8 +223,8 @@ impl Disk {
     /// Total size of all files that have a name.
     pub(super) fn used(&self) -> u64 {
         let named = self.nodes.values().filter_map(|node| match node {
-            Node::Dir(dir) => Some(dir.current.values()),
-            Node::File(_) => None,
+            Inode::Dir(dir) => Some(dir.current.values()),
+            Inode::File(_) => None,
         });
         named.flatten().map(|ino| self.file_len(*ino).unwrap_or(0)).sum()
     }
@@ -246,11 +246,11 @@ impl Disk {
     pub(super) fn lose_power(&mut self, unsynced: Unsynced, rng: &mut impl Rng) {
         for node in self.nodes.values_mut() {
             match node {
-                Node::File(file) => file.lose_power(unsynced, rng),
-                Node::Dir(dir) => dir.lose_power(unsynced, rng),
+                Inode::File(file) => file.lose_power(unsynced, rng),
+                Inode::Dir(dir) => dir.lose_power(unsynced, rng),
             }
         }
-        for Move { ino, from, name, .. } in std::mem::take(&mut self.moved) {
+        for UnsyncedMove { ino, from, name, .. } in std::mem::take(&mut self.moved) {
             if self.name_of(ino).is_none()
                 && let Ok(dir) = self.dir_mut(from)
             {
@@ -264,7 +264,7 @@ impl Disk {
     pub(super) fn drop_unlinked(&mut self) {
         let mut linked = std::collections::BTreeSet::from([ROOT]);
         for node in self.nodes.values() {
-            if let Node::Dir(dir) = node {
+            if let Inode::Dir(dir) = node {
                 linked.extend(dir.durable.values().chain(dir.current.values()));
                 linked.extend(dir.pending.iter().filter_map(NameChange::leads_to));
             }
@@ -274,32 +274,32 @@ impl Disk {
 
     fn file(&self, ino: Ino) -> io::Result<&FileNode> {
         match self.nodes.get(&ino) {
-            Some(Node::File(file)) => Ok(file),
-            Some(Node::Dir(_)) => Err(ErrorKind::IsADirectory.into()),
+            Some(Inode::File(file)) => Ok(file),
+            Some(Inode::Dir(_)) => Err(ErrorKind::IsADirectory.into()),
             None => Err(ErrorKind::NotFound.into()),
         }
     }
 
     fn file_mut(&mut self, ino: Ino) -> io::Result<&mut FileNode> {
         match self.nodes.get_mut(&ino) {
-            Some(Node::File(file)) => Ok(file),
-            Some(Node::Dir(_)) => Err(ErrorKind::IsADirectory.into()),
+            Some(Inode::File(file)) => Ok(file),
+            Some(Inode::Dir(_)) => Err(ErrorKind::IsADirectory.into()),
             None => Err(ErrorKind::NotFound.into()),
         }
     }
 
     fn dir(&self, ino: Ino) -> io::Result<&DirNode> {
         match self.nodes.get(&ino) {
-            Some(Node::Dir(dir)) => Ok(dir),
-            Some(Node::File(_)) => Err(ErrorKind::NotADirectory.into()),
+            Some(Inode::Dir(dir)) => Ok(dir),
+            Some(Inode::File(_)) => Err(ErrorKind::NotADirectory.into()),
             None => Err(ErrorKind::NotFound.into()),
         }
     }
 
     fn dir_mut(&mut self, ino: Ino) -> io::Result<&mut DirNode> {
         match self.nodes.get_mut(&ino) {
-            Some(Node::Dir(dir)) => Ok(dir),
-            Some(Node::File(_)) => Err(ErrorKind::NotADirectory.into()),
+            Some(Inode::Dir(dir)) => Ok(dir),
+            Some(Inode::File(_)) => Err(ErrorKind::NotADirectory.into()),
             None => Err(ErrorKind::NotFound.into()),
         }
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use self::disk::{Disk, Ino};
+use self::disk::{Ino, MemDisk};
 use super::{File, FileLock, FileSystem};
 
 pub use self::disk::Unsynced;
@@ -44,7 +44,7 @@ struct InjectedFault {
 
 #[derive(Debug)]
 struct Machine {
-    disk: Disk,
+    disk: MemDisk,
     rng: StdRng,
     boot: u64,
     locks: BTreeSet<PathBuf>,
@@ -86,10 +86,10 @@ struct MemLock {
 
 impl MemFileSystem {
     pub fn new(seed: u64) -> Self {
-        Self::with(Disk::new(), StdRng::seed_from_u64(seed), 1, DiskProperties::default())
+        Self::with(MemDisk::new(), StdRng::seed_from_u64(seed), 1, DiskProperties::default())
     }
 
-    fn with(disk: Disk, rng: StdRng, boot: u64, properties: DiskProperties) -> Self {
+    fn with(disk: MemDisk, rng: StdRng, boot: u64, properties: DiskProperties) -> Self {
         let machine = Machine {
             disk,
             rng,
@@ -251,7 +251,7 @@ impl Machine {
         &mut self,
         operation: Operation,
         path: &Path,
-        change: impl FnOnce(&mut Disk) -> io::Result<T>,
+        change: impl FnOnce(&mut MemDisk) -> io::Result<T>,
     ) -> io::Result<T> {
         let power_failed = self.change()?;
         if let Some(error) = self.fault(operation, path.file_name()) {

@@ -9,7 +9,7 @@ fn tree() -> Tree {
 }
 
 fn file(tree: &mut Tree, name: &str, text: &[u8]) -> Inode {
-    let inode = tree.create(ROOT, OsStr::new(name), Kind::File).unwrap();
+    let inode = tree.create(ROOT, OsStr::new(name), NodeKind::File).unwrap();
     tree.write(inode, 0, text).unwrap();
     inode
 }
@@ -100,7 +100,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
     assert_eq!(disk.allocate(big, 64 * PAGE as u64), Err(Errno::ENOSPC));
     disk.allocate(big, 62 * PAGE as u64).unwrap();
     disk.write(big, 0, b"overwriting takes no space").unwrap();
-    let small = disk.create(ROOT, OsStr::new("small"), Kind::File).unwrap();
+    let small = disk.create(ROOT, OsStr::new("small"), NodeKind::File).unwrap();
     disk.write(small, 0, b"fits").unwrap();
     assert_eq!(disk.write(small, PAGE as u64, b"does not"), Err(Errno::ENOSPC));
     disk.remove(ROOT, OsStr::new("big")).unwrap();

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use mainstay_messaging::{UserName, UserSecret};
-use mainstay_node::config::{Administrator, Auth, Config};
+use mainstay_node::config::{Administrator, AuthConfig, Config};
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::*;
 use mainstay_proto::signature::sign;
@@ -65,7 +65,8 @@ fn keep_config(_: &mut Config) {}
 fn enable_auth(config: &mut Config) {
     let name = UserName::new(USER).expect("a name");
     let secret = UserSecret::new(SECRET).expect("a secret");
-    config.auth = Some(Auth { admin: Some(Administrator { name, secret }.into()), ..Auth::default() });
+    config.auth =
+        Some(AuthConfig { admin: Some(Administrator { name, secret }.into()), ..AuthConfig::default() });
 }
 
 impl Session<'_> {
