@@ -74,9 +74,8 @@ const FUZZING_SECONDS: u32 = 120;
 const TEST_THREADS: &str = "--test-threads=6";
 /// The variable with the first seed of simulations and fault scenarios.
 const FIRST_SEED: &str = "MAINSTAY_BASE";
-/// Amounts that are larger with `--all`: seeds of the simulations, seconds of each model check.
-const FULL_LENGTH: [(&str, &str); 3] =
-    [("MAINSTAY_SEEDS", "10000"), ("MAINSTAY_RUNS", "100000"), ("MAINSTAY_MODEL_SECONDS", "300")];
+/// Amounts that are larger with `--all`: seeds of the simulation, seconds of each model check.
+const FULL_LENGTH: [(&str, &str); 2] = [("MAINSTAY_SEEDS", "10000"), ("MAINSTAY_MODEL_SECONDS", "300")];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let mut tally = Tally::default();

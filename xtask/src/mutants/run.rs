@@ -15,14 +15,8 @@ use super::suites::{Suite, Tests};
 /// A suite that takes longer than this hangs. No other limit on time decides whether a bug is caught.
 const TIMEOUT: Duration = Duration::from_secs(900);
 /// Variables that choose seeds or the length of a test. A suite sets its own, and inherits none.
-const SEED_VARIABLES: [&str; 6] = [
-    "MAINSTAY_BASE",
-    "MAINSTAY_SEED",
-    "MAINSTAY_SEEDS",
-    "MAINSTAY_RUNS",
-    "MAINSTAY_MODEL_SECONDS",
-    "MAINSTAY_MODEL_DEPTH",
-];
+const SEED_VARIABLES: [&str; 5] =
+    ["MAINSTAY_BASE", "MAINSTAY_SEED", "MAINSTAY_SEEDS", "MAINSTAY_MODEL_SECONDS", "MAINSTAY_MODEL_DEPTH"];
 /// The first seed of property tests.
 pub(super) const PROPTEST_SEED: &str = "1";
 /// How long to wait for the panic message after a test was reported as failed.
@@ -87,9 +81,7 @@ fn start(suite: &Suite, binaries: &Binaries, fault: Option<Fault>) -> Result<Run
     command.env("PROPTEST_MAX_SHRINK_ITERS", "0").env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
     command.env("PROPTEST_RNG_SEED", PROPTEST_SEED).envs(suite.env.iter().copied()).env_remove(VARIABLE);
     if let Some(seed) = suite.only_seed {
-        command
-            .env("MAINSTAY_BASE", seed.to_string())
-            .envs([("MAINSTAY_SEEDS", "1"), ("MAINSTAY_RUNS", "1")]);
+        command.env("MAINSTAY_BASE", seed.to_string()).env("MAINSTAY_SEEDS", "1");
     }
     if let Some(fault) = fault {
         command.env(VARIABLE, fault.name());

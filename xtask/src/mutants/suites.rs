@@ -63,15 +63,9 @@ const WHOLE_GROUPS: &str = "mainstay-sim";
 /// Runs real broker processes.
 pub(super) const PROCESSES: &str = "mainstay-faults";
 
-/// Number of seeds for the simulation of the consensus core. All simulations begin with seed 1.
-const RUNS: &[(&str, &str)] = &[("MAINSTAY_RUNS", "1000")];
-/// Only one run in thousands shows a forced promotion that comes a moment too early.
-const RARE: &[(&str, &str)] = &[("MAINSTAY_RUNS", "10000")];
+/// The number of seeds for the simulation, which begins with seed 1.
 const SEEDS: &[(&str, &str)] = &[("MAINSTAY_SEEDS", "100")];
 
-const RAFT: &str = "runs::raft_survives_chaos";
-const SYNC: &str = "runs::sync_survives_chaos";
-const ASYNC: &str = "runs::async_survives_chaos";
 const FLIPPED: &str = "no_flipped_bit_goes_unnoticed";
 const FOLDER: &str = "a_folder_survives_a_power_cut_once_it_is_open";
 const MODEL: &str = "history::the_state_agrees_with_the_model";
@@ -92,9 +86,6 @@ pub(super) static ALL: &[Suite] = &[
         Tests::Only(&[FOLDER, "state_is_the_old_or_the_new_value_and_new_once_stored"]),
     ),
     property(STORAGE, "crash_points", Tests::All),
-    with_env(property(CONSENSUS, "simulation", Tests::Only(&[RAFT])), RUNS),
-    with_env(property(CONSENSUS, "simulation", Tests::Only(&[SYNC])), RUNS),
-    with_env(property(CONSENSUS, "simulation", Tests::Only(&[ASYNC])), RARE),
     property(CONSENSUS, "model", Tests::Without(&["planted::"])),
     property(MESSAGING, "messaging", Tests::Only(&[MODEL])),
     property(OPERATOR, "decide", Tests::Only(&[ORDERS])),
@@ -163,7 +154,7 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         Fault::ForgetFolderSync | Fault::RenameUnsynced => (STORAGE, "data_folder", FOLDER),
         Fault::CutDamage | Fault::SkipChecksum => (STORAGE, "recovery", FLIPPED),
         Fault::CountLost => (CONSENSUS, "model", "scopes::raft_3_only_copy_lost"),
-        Fault::CatchUpEarly | Fault::VoteAfterLoss => {
+        Fault::CatchUpEarly | Fault::VoteAfterLoss | Fault::VoteForStaleLog => {
             (CONSENSUS, "model", "scopes::raft_3_copy_of_a_commit_lost")
         }
         Fault::UnreachableEndsLease | Fault::LongLeaseUnasked => {
@@ -171,7 +162,19 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         }
         Fault::LeaveAsyncEarly => (CONSENSUS, "model", "scopes::three_members_change_from_async"),
         Fault::PromoteDuringChange => (CONSENSUS, "model", "scopes::three_members_change_to_async"),
-        Fault::PromoteWithinLease | Fault::DiscardTail => (CONSENSUS, "simulation", ASYNC),
+        Fault::SmallElectionQuorum => (CONSENSUS, "model", "scopes::raft_3_cut"),
+        Fault::AcceptStaleEpoch | Fault::ServeAfterRelease | Fault::CommitOldEpoch => {
+            (CONSENSUS, "model", "scopes::raft_3_leadership_transfer")
+        }
+        Fault::IgnoreLeaseAfterRestart | Fault::ServeAfterLease => {
+            (CONSENSUS, "model", "scopes::sync_3_clocks")
+        }
+        Fault::LeaseFromAnswer => (CONSENSUS, "model", "scopes::raft_3_late_responses"),
+        Fault::TruncateCommitted => (CONSENSUS, "model", "scopes::raft_3_network"),
+        Fault::NewQuorumOnly => (CONSENSUS, "model", "scopes::raft_3_to_1_in_any_order"),
+        Fault::LearnerCountsEarly => (CONSENSUS, "model", "scopes::raft_2_to_3"),
+        Fault::PromoteWithinLease => (CONSENSUS, "model", "scopes::async_2_long_lease"),
+        Fault::DeliverUncommitted => (CONSENSUS, "model", "scopes::larger_groups"),
         Fault::AnswerEarly => (PROCESSES, PROCESSES, "leader_cut_off"),
         Fault::FifoOvertakes
         | Fault::StoreTwice
@@ -234,8 +237,8 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
             Component::Storage => {
                 (STORAGE, "crash_points", "a_power_cut_at_any_change_loses_nothing_durable")
             }
-            Component::Consensus => (CONSENSUS, "simulation", RAFT),
-            Component::Forced => (CONSENSUS, "simulation", ASYNC),
+            Component::Consensus => (CONSENSUS, "model", "scopes::raft_3_led"),
+            Component::Forced => (CONSENSUS, "model", "scopes::async_2_unreplicated"),
             Component::Messaging => (MESSAGING, "messaging", MODEL),
             Component::Replica => (PROCESSES, PROCESSES, "leader_cut_off"),
             Component::Operator => (OPERATOR, "decide", ORDERS),
@@ -325,7 +328,7 @@ mod tests {
         let first = |fault| suites_for(fault, None).next().expect("a suite");
         assert_eq!(first(Fault::CutDamage).kind, SuiteKind::Property);
         assert_eq!(first(Fault::IgnoreLease).kind, SuiteKind::Unit);
-        assert_eq!(first(Fault::VoteBeforeStoring).env, RUNS);
+        assert_eq!(first(Fault::StoreTwice).env, SEEDS);
     }
 
     #[test]

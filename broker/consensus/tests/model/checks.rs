@@ -100,7 +100,8 @@ impl World {
         })?;
         for (id, by) in self.history.committed.iter().flatten().filter(|(id, _)| !self.may_be_overridden(*id))
         {
-            let has = *by >= epoch || node.entry(id.index) == *id;
+            // A node that was declared lost may lead, but no survivor follows it, so it cannot commit anything.
+            let has = *by >= epoch || node.entry(id.index) == *id || self.scope.is_declared_lost(node.id);
             ensure(has, "leader-completeness", || format!("leader {epoch} lacks {id}, committed by {by}"))?;
         }
         self.history().led_epochs.push(epoch);
@@ -128,6 +129,12 @@ impl World {
             })?;
         }
         Ok(())
+    }
+
+    pub(crate) fn check_versions(&self, at: usize) -> Checked {
+        let node = &self.nodes[at];
+        let grow = node.logged_memberships().is_sorted_by_key(|membership| membership.version());
+        ensure(grow, "versions-grow", || format!("{} appends a membership after a newer one", node.id))
     }
 
     /// New members must have almost the whole log when they begin to count.
@@ -291,6 +298,12 @@ impl World {
             ensure(node.applied >= committed, "serving-knows-all", || {
                 format!("{} serves without knowing of entry {committed}", node.id)
             })?;
+            // A deposed leader in Async may have applied as many entries, but other ones.
+            for id in self.history.lasting.iter().filter(|id| self.was_committed(**id)) {
+                ensure(node.entry(id.index) == *id, "no-stale-serving", || {
+                    format!("{} serves without committed {id}", node.id)
+                })?;
+            }
         }
         let served = u64::from(first.is_some());
         self.tally.served += served;

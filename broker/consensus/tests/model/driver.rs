@@ -34,7 +34,9 @@ impl World {
             error @ (StepError::CommittedConflict { .. }
             | StepError::Malformed { .. }
             | StepError::Misplaced { .. }
-            | StepError::BadMembership { .. }),
+            | StepError::BadMembership { .. }
+            | StepError::BadChange(_)
+            | StepError::ModeFixed),
         ) = result
         {
             return Err(Violation::new("no-corruption", format!("{} says: {error}", node.id)));
@@ -121,6 +123,7 @@ impl World {
         let joint = batches.iter().any(|batch| batch.header().kind == BatchKind::Membership);
         node.queue.push_back(DiskOp::Append(batches));
         if joint {
+            self.check_versions(at)?;
             self.check_learners(at)?;
         }
         if early { self.step(at, Event::Persisted { last }) } else { Ok(()) }

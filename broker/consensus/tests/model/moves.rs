@@ -50,6 +50,8 @@ pub(crate) enum Move {
     GrantLease(u8),
     DeliverLease(u8),
     Change { node: u8, change: u8 },
+    Abandon(u8),
+    Force(u8),
 }
 
 impl World {
@@ -134,9 +136,13 @@ impl World {
             let peer = self.nodes.iter().position(|other| Some(other.id) == leader);
             moves.extend(peer.map(|peer| Move::Refuse { node: id, peer: peer as u8 }));
         }
+        if self.missing_forced_membership(at).is_some() {
+            moves.push(Move::Force(id));
+        }
         if node.leads.is_none() {
             return;
         }
+        self.offer(moves, Kind::Abandon, Move::Abandon(id));
         for change in 0..self.scope.changes.len() as u8 {
             self.offer(moves, Kind::Change, Move::Change { node: id, change });
         }
@@ -325,6 +331,11 @@ impl World {
                 let (mode, members) = self.scope.changes[change as usize].clone();
                 return self.step(node.into(), Event::ChangeMembership { mode, members });
             }
+            Move::Abandon(at) => {
+                self.spend(Kind::Abandon);
+                return self.step(at.into(), Event::AbandonChange);
+            }
+            Move::Force(at) => return self.force_membership(at.into()),
         }
         Ok(())
     }

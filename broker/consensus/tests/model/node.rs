@@ -69,10 +69,14 @@ impl Node {
         Self { integrity: LogIntegrity::default().after_loss(), ..Self::new(id, rate) }
     }
 
+    pub(crate) fn logged_memberships(&self) -> impl DoubleEndedIterator<Item = Membership> {
+        let batches = self.log.iter().filter(|batch| batch.header().kind == BatchKind::Membership);
+        batches.map(|batch| Membership::decode(&batch.record(0).unwrap()).unwrap())
+    }
+
     /// The newest membership in the log, and during a change also the one before it.
     pub(crate) fn memberships(&self, initial: &Membership) -> (Membership, Option<Membership>) {
-        let newest = self.log.iter().rev().find(|batch| batch.header().kind == BatchKind::Membership);
-        let newest = newest.map(|batch| Membership::decode(&batch.record(0).unwrap()).unwrap());
+        let newest = self.logged_memberships().next_back();
         // With a planted fault the nodes start with a wrong membership.
         let newest = newest.filter(|newest| newest.version() > initial.version()).unwrap_or(initial.clone());
         let old = newest.replaces();

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use mainstay_consensus::{Event, Mode, Moment, Order};
+use mainstay_consensus::{Event, Membership, Mode, Moment, Order};
 use mainstay_record::Epoch;
 
 use crate::checks::Checked;
@@ -70,6 +70,20 @@ impl World {
             self.history().forced = true;
         }
         Ok(())
+    }
+
+    /// The forced membership of the scope, if this node is a survivor that has not stored it yet.
+    pub(crate) fn missing_forced_membership(&self, at: usize) -> Option<&Membership> {
+        let node = &self.nodes[at];
+        self.scope
+            .forced
+            .as_ref()
+            .filter(|forced| forced.contains(node.id) && node.forced_membership.is_none())
+    }
+
+    pub(crate) fn force_membership(&mut self, at: usize) -> Checked {
+        let Some(membership) = self.missing_forced_membership(at).cloned() else { return Ok(()) };
+        self.step(at, Event::ForceMembership { membership })
     }
 
     /// Grants the operator's lease to the leader.

@@ -21,6 +21,7 @@ const TIMEOUT: u64 = 1_500_000;
 /// Ends all faults and lets time pass until a serving node has committed a new proposal.
 pub(crate) fn recovers(mut world: World, hasher: &mut StateHasher) -> Checked {
     heal(&mut world);
+    (0..world.nodes.len()).try_for_each(|at| world.force_membership(at))?;
     world.settle()?;
     let end = world.now + BOUND;
     let mut operator = SensibleOperator::default();
@@ -69,7 +70,13 @@ fn heal(world: &mut World) {
     }
     world.disks.fill(Pace::Prompt);
     world.operator.leases.clear();
-    (0..world.nodes.len()).for_each(|at| world.restart(at));
+    for at in 0..world.nodes.len() {
+        if world.scope.is_declared_lost(world.nodes[at].id) {
+            world.crash(at, 0);
+        } else {
+            world.restart(at);
+        }
+    }
 }
 
 /// An operator that behaves sensibly: without a leader, it orders the most advanced member to campaign.

@@ -53,6 +53,8 @@ pub(crate) enum Kind {
     /// An order is delivered again.
     Repeat,
     GrantLease,
+    /// The operator abandons the change that it has requested.
+    Abandon,
     /// The operator requests a membership change.
     Change,
 }
@@ -91,6 +93,8 @@ pub(crate) struct Scope {
     pub(crate) nodes: Vec<NodeId>,
     /// The membership changes that the operator may request.
     pub(crate) changes: Vec<(Mode, Vec<NodeId>)>,
+    /// The membership that the operator forces on the survivors of a lost disk.
+    pub(crate) forced: Option<Membership>,
     /// The membership that nodes start with; differs from `membership` only for a planted fault.
     pub(crate) initial: Membership,
     pub(crate) timing: Timing,
@@ -130,6 +134,7 @@ impl Scope {
             membership,
             nodes: ids,
             changes: Vec::new(),
+            forced: None,
             timing,
             window: 2,
             links: Pace::Slow,
@@ -161,6 +166,17 @@ impl Scope {
     pub(crate) fn change(mut self, mode: Mode, members: &[u64]) -> Self {
         self.changes.push((mode, members.iter().filter_map(|raw| NodeId::new(*raw)).collect()));
         self
+    }
+
+    /// The operator takes the disks of all other members for lost, although their nodes may still run.
+    pub(crate) fn force(mut self, mode: Mode, survivors: &[u64]) -> Self {
+        let survivors = survivors.iter().filter_map(|raw| NodeId::new(*raw)).collect();
+        self.forced = Some(Membership::new(2, mode, survivors).unwrap());
+        self
+    }
+
+    pub(crate) fn is_declared_lost(&self, node: NodeId) -> bool {
+        self.forced.as_ref().is_some_and(|forced| !forced.contains(node))
     }
 
     /// Whether the group may change from or to mode Async.

@@ -5,8 +5,8 @@ use mainstay_consensus::Mode;
 use crate::explore::{Start, explore};
 use crate::scope::{FREE, Kind, Scope};
 use crate::starts::{
-    acknowledged_by_one, change_known_to_one, committed_by_two, fresh, half_changed, led, looks_dead,
-    looks_dead_with_long_lease, unreplicated,
+    acknowledged_by_one, change_known_to_one, committed_by_two, fresh, half_changed, late_responses, led,
+    looks_dead, looks_dead_with_long_lease, unreplicated,
 };
 
 const SYNC: Mode = Mode::Sync { min_in_sync: 2 };
@@ -93,6 +93,11 @@ fn refused_connections_do_not_replace_a_leader_that_is_heard() {
 }
 
 #[test]
+fn raft_3_late_responses() {
+    holds(coarse("raft_3_late_responses", Mode::Raft, 3, &[]), late_responses);
+}
+
+#[test]
 fn raft_3_leadership_transfer() {
     let limits = [(Kind::Transfer, 1), (Kind::Propose, 2), (Kind::Hold, 1), (Kind::Crash, 1)];
     holds(coarse("raft_3_leadership_transfer", Mode::Raft, 3, &limits), led);
@@ -132,6 +137,13 @@ fn sync_3_clocks() {
 fn async_2() {
     let limits = [(Kind::Order, 2), (Kind::GrantLease, 2), (Kind::Cut, 1), (Kind::Propose, 1)];
     holds(coarse("async_2", Mode::Async, 2, &limits), led);
+}
+
+/// The lease of the old leader lasts longer than a promoted member waits for responses.
+#[test]
+fn async_2_long_lease() {
+    let limits = [(Kind::Order, 1), (Kind::GrantLease, 1), (Kind::Cut, 1)];
+    holds(coarse("async_2_long_lease", Mode::Async, 2, &limits).short_leases(), led);
 }
 
 #[test]
@@ -206,6 +218,32 @@ fn sync_2_replace_one() {
 fn sync_2_of_2() {
     let limits = [(Kind::Order, 2), (Kind::Cut, 1), (Kind::Crash, 1), (Kind::Propose, 1)];
     holds(coarse("sync_2_of_2", SYNC, 2, &limits), led);
+}
+
+#[test]
+fn raft_2_abandons_a_change() {
+    let limits = [(Kind::Abandon, 1), (Kind::Hold, 1), (Kind::Cut, 1)];
+    let scope = changing("raft_2_abandons_a_change", Mode::Raft, 2, &limits).joined_by(1);
+    holds(scope.change(Mode::Raft, &[1, 3]), led);
+}
+
+/// The survivors get the forced membership one by one, while the member that was declared lost still runs.
+#[test]
+fn sync_3_forced_membership() {
+    let limits = [(Kind::Order, 2), (Kind::Cut, 1), (Kind::Crash, 1)];
+    for (name, min_in_sync, survivors) in
+        [("sync_3_leader_lost", 1, [2, 3]), ("sync_3_follower_lost", 2, [1, 2])]
+    {
+        let scope = coarse(name, Mode::Sync { min_in_sync: 3 }, 3, &limits);
+        holds(scope.force(Mode::Sync { min_in_sync }, &survivors), led);
+    }
+}
+
+/// Half of the members are no majority, and the quorums of Sync differ in size.
+#[test]
+fn larger_groups() {
+    holds(coarse("raft_4", Mode::Raft, 4, &[(Kind::Cut, 1)]), unreplicated);
+    holds(coarse("sync_2_of_5", SYNC, 5, &[(Kind::Order, 1), (Kind::Cut, 1)]), unreplicated);
 }
 
 #[test]

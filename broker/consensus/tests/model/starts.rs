@@ -76,6 +76,16 @@ fn refuse_leader(world: &mut World, hasher: &mut StateHasher) -> Checked {
     (1..=2).try_for_each(|node| world.make(Move::Refuse { node, peer: 0 }, hasher))
 }
 
+/// The first node leads but is disconnected from the others. The responses to its last heartbeat are still in flight.
+pub(crate) fn late_responses(world: &mut World, hasher: &mut StateHasher) -> Checked {
+    led(world, hasher)?;
+    for what in [Move::Hold { node: 0, direction: Direction::In }, Move::Advance] {
+        world.make(what, hasher)?;
+    }
+    assert!(!world.in_flight.is_empty());
+    world.make(Move::Cut { node: 0, direction: Direction::Both }, hasher)
+}
+
 /// The first node leads and has committed an entry that the second has and the third lacks. Earlier messages to the
 /// second are still in flight.
 pub(crate) fn committed_by_two(world: &mut World, hasher: &mut StateHasher) -> Checked {
