@@ -21,7 +21,7 @@ use crate::watched_files::watch_files;
 /// The certificate of the internal port. Clones share it.
 #[derive(Debug, Clone)]
 pub struct InternalCertificate {
-    pub current: CurrentCertificate,
+    pub(crate) current: CurrentCertificate,
     folder: PathBuf,
 }
 

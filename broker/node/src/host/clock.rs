@@ -45,11 +45,11 @@ impl BrokerClock {
     }
 
     /// The moment of `at`. If the machine was suspended since `at`, that time is included.
-    pub fn moment(&self, at: Instant) -> Moment {
+    pub(crate) fn moment(&self, at: Instant) -> Moment {
         Moment(at.saturating_duration_since(self.origin) + self.suspended.update(boottime_ahead()))
     }
 
-    pub fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         self.moment(Instant::now())
     }
 }

@@ -197,7 +197,7 @@ impl GroupHandle {
     }
 
     /// Like [`Self::load_many`], with the time at which each message was stored.
-    pub async fn load_stored(&self, records: &[RecordId]) -> Vec<Result<StoredMessage, LoadError>> {
+    async fn load_stored(&self, records: &[RecordId]) -> Vec<Result<StoredMessage, LoadError>> {
         let batches = Batches::read(&self.shared.batches, records, &[]).await;
         self.report_unreadable(&batches);
         records.iter().map(|record| read_message(batches.of(*record)?, *record)).collect()

@@ -11,9 +11,6 @@ mod task;
 pub use clock::BrokerClock;
 pub use handle::GroupHandle;
 pub use mainstay_record::Role;
-pub use mainstay_replica::{
-    GroupView, KnownLeader, LoadError, MAX_BATCH_RECORD_BYTES, OrderError, ProposeError, ReceiveError, Seen,
-    StartError, Status, StoredMessage,
-};
+pub use mainstay_replica::{GroupView, OrderError, ProposeError, ReceiveError, StartError, Status};
 pub(crate) use mainstay_replica::{Input, Inputs, SnapshotOffer, TransferError, TransferId, TransferStep};
 pub use open::{RunningReplica, open};

@@ -196,7 +196,7 @@ impl Share {
         self.bytes().saturating_sub(self.0.free.available_permits() * UNIT)
     }
 
-    pub fn waits(&self) -> u64 {
+    pub(crate) fn waits(&self) -> u64 {
         self.0.waits.load(Ordering::Relaxed)
     }
 }

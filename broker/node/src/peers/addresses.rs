@@ -58,7 +58,7 @@ pub enum AddressError {
 }
 
 impl ClusterAddresses {
-    pub fn configured(config: &Config) -> Self {
+    pub(crate) fn configured(config: &Config) -> Self {
         Self { revision: String::new(), groups: config.groups.clone(), departure_of_last: Departure::Staying }
     }
 
@@ -144,7 +144,7 @@ impl AddressBook {
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn open(
+    pub(crate) fn open(
         config: &Arc<Config>,
         fs: Arc<dyn FileSystem>,
         current: watch::Sender<Arc<ClusterAddresses>>,

@@ -76,7 +76,7 @@ impl BrokerChannels {
 }
 
 /// Opens a new connection.
-pub async fn connect(
+pub(crate) async fn connect(
     address: &str,
     credentials: PeerCredentials,
 ) -> Result<PeerChannel, tonic::transport::Error> {

@@ -8,6 +8,6 @@ pub mod replication;
 
 pub use addresses::AddressBook;
 pub(crate) use addresses::{AddressWatch, ClusterAddresses};
-pub use channel::connect;
+pub(crate) use channel::connect;
 pub use channel::{PeerChannel, PeerCredentials};
 pub use cluster::{Cluster, LeaderConnection};

@@ -31,7 +31,7 @@ impl Directory {
     }
 
     /// Stores what a member said about itself. Returns whether it has changed.
-    pub fn update(&self, member: &str, peer: KnownPeer) -> bool {
+    pub(crate) fn update(&self, member: &str, peer: KnownPeer) -> bool {
         let mut peers = self.peers.lock();
         let changed = peers.get(member) != Some(&peer);
         peers.insert(member.to_owned(), peer);
@@ -45,12 +45,12 @@ impl Directory {
     }
 
     /// The node that last identified itself as `member`.
-    pub fn node(&self, member: &str) -> Option<NodeId> {
+    pub(crate) fn node(&self, member: &str) -> Option<NodeId> {
         self.peers.lock().get(member).map(|peer| peer.node)
     }
 
     /// The highest feature level that `node` supports, or the first level while nothing is known of the node.
-    pub fn features(&self, node: NodeId) -> FeatureLevel {
+    pub(crate) fn features(&self, node: NodeId) -> FeatureLevel {
         let peers = self.peers.lock();
         peers.values().find(|peer| peer.node == node).map_or(FeatureLevel::FIRST, |peer| peer.features)
     }

@@ -20,7 +20,7 @@ pub use outbox::Outbox;
 pub use service::ReplicationService;
 pub(crate) use snapshot_transfer::TransferSender;
 #[cfg(feature = "fuzzing")]
-pub use wire::{decode, encode};
+pub(crate) use wire::{decode, encode};
 pub(crate) use wire::{decode_batches, decode_offer, encode_offer};
 
 /// Largest gRPC message between replicas in bytes: the largest batch, and some more.

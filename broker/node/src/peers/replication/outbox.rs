@@ -71,7 +71,7 @@ impl InFlight {
 }
 
 impl Outbox {
-    pub fn new(window: usize) -> Self {
+    pub(crate) fn new(window: usize) -> Self {
         Self { queues: Arc::default(), window }
     }
 
@@ -93,12 +93,12 @@ impl Outbox {
         self.queues.read().contains_key(&node)
     }
 
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.queues.read().len()
     }
 
     /// Whether more batches may be sent to the replica. The last message may exceed the limit.
-    pub fn has_room(&self, to: NodeId) -> bool {
+    pub(crate) fn has_room(&self, to: NodeId) -> bool {
         let queues = self.queues.read();
         queues.get(&to).is_some_and(|queue| {
             queue.queued_bytes.load(Ordering::Relaxed) < self.window
@@ -112,14 +112,14 @@ impl Outbox {
     }
 
     /// Removes the batches that a follower has written or refused from those in flight.
-    pub fn answered(&self, from: NodeId, response: &AppendResponse) {
+    pub(crate) fn answered(&self, from: NodeId, response: &AppendResponse) {
         if let Some(queue) = self.queues.read().get(&from) {
             queue.in_flight.lock().answered(response);
         }
     }
 
     /// Queues a message, together with the condition of this replica.
-    pub fn send(&self, to: NodeId, health: PeerHealth, message: Message) {
+    pub(crate) fn send(&self, to: NodeId, health: PeerHealth, message: Message) {
         let queues = self.queues.read();
         let Some(queue) = queues.get(&to) else { return };
         let size = size_of_message(&message);

@@ -29,7 +29,7 @@ use crate::host::SnapshotOffer;
 
 /// Why a message is malformed.
 #[derive(Debug, thiserror::Error)]
-pub enum MalformedMessage {
+pub(crate) enum MalformedMessage {
     #[error("{0} is missing")]
     Missing(&'static str),
     #[error("batch {position} of the message: {error}")]
@@ -40,7 +40,7 @@ pub enum MalformedMessage {
     Base(&'static str),
 }
 
-pub fn encode(from: NodeId, to: NodeId, health: PeerHealth, message: Message) -> proto::Envelope {
+pub(crate) fn encode(from: NodeId, to: NodeId, health: PeerHealth, message: Message) -> proto::Envelope {
     let message = match message {
         Message::VoteRequest(request) => envelope::Message::VoteRequest(proto::VoteRequest {
             epoch: Some(epoch(request.epoch)),
@@ -106,7 +106,7 @@ pub(crate) fn health(envelope: &proto::Envelope) -> PeerHealth {
 }
 
 /// The sender and its message.
-pub fn decode(envelope: proto::Envelope) -> Result<(NodeId, Message), MalformedMessage> {
+pub(crate) fn decode(envelope: proto::Envelope) -> Result<(NodeId, Message), MalformedMessage> {
     let from = NodeId::new(envelope.from).ok_or(MalformedMessage::Missing("from"))?;
     let message = match envelope.message.ok_or(MalformedMessage::Missing("message"))? {
         envelope::Message::VoteRequest(request) => Message::VoteRequest(VoteRequest {
