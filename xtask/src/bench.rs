@@ -51,7 +51,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Returns the folder with the jars. Maven keeps its downloads.
+/// Returns the directory with the jars. Maven keeps its downloads.
 fn fetch_rocketmq(directory: &Path) -> Result<PathBuf> {
     let (step, jars) = (Step::start("fetching RocketMQ with Maven", ""), directory.join("rocketmq-jars"));
     let _ = fs::remove_dir_all(&jars);

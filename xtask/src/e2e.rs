@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
     /// List the scenarios and stop
     #[arg(long)]
     list: bool,
-    /// Use the cluster that runs in the folder, and leave it running
+    /// Use the cluster that runs in the directory, and leave it running
     #[arg(long)]
     keep: bool,
     #[command(flatten)]
@@ -137,7 +137,7 @@ pub(crate) fn repository() -> PathBuf {
     folder.canonicalize().unwrap_or(folder)
 }
 
-/// The folder for histories, logs and diagnoses.
+/// The directory for histories, logs and diagnoses.
 pub(crate) fn results() -> PathBuf {
     mainstay_clusters::work_folder().join("results")
 }

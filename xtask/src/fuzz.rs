@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: lets libFuzzer search for inputs that break a decoder.
 //!
-//! The stable compiler can instrument code for libFuzzer. One program with all targets is built, in a target folder of
+//! The stable compiler can instrument code for libFuzzer. One program with all targets is built, in a target directory of
 //! its own. Interesting inputs are kept for the next run.
 
 pub(crate) mod instrument;
@@ -86,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// The instrumented program, and the folder for its files.
+/// The instrumented program, and the directory for its files.
 struct Fuzzer {
     path: PathBuf,
     folder: PathBuf,
@@ -152,7 +152,7 @@ impl Fuzzer {
             .arg(format!("-max_total_time={seconds}"))
             .arg(format!("-artifact_prefix={}/{target}-", failures.display()))
             .args(["-reload=0", "-print_final_stats=1"])
-            // libFuzzer writes new inputs to the first folder.
+            // libFuzzer writes new inputs to the first directory.
             .args([&corpus, &seeds])
             .stdout(written.try_clone().context("share the log")?)
             .stderr(written)

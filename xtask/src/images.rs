@@ -60,7 +60,7 @@ pub(crate) enum Profile {
 }
 
 impl Profile {
-    /// Its name in `Cargo.toml`, and of its folder.
+    /// Its name in `Cargo.toml`, and of its directory.
     fn name(self) -> &'static str {
         match self {
             Self::Release => "release",

@@ -12,7 +12,7 @@ use crate::{AdminService, consumer_groups};
 /// Names some messages of this broker group that are still needed, if there are any.
 ///
 /// # Errors
-/// Unless this broker is the serving leader of a group that takes no new messages, and all other leaders answer.
+/// Unless this broker is the serving leader of a group that takes no new messages, and all other leaders respond.
 pub(crate) async fn backlog(admin: &AdminService) -> Result<Option<String>, Status> {
     let progress = &admin.service.progress;
     progress.require_leaving_leader().map_err(status_of)?;

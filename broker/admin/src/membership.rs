@@ -65,7 +65,7 @@ pub(crate) async fn force(group: &GroupHandle, request: AdoptMembershipRequest) 
     Ok(group.force_membership(membership).await?)
 }
 
-/// The answer to an order, with the highest epoch that this node has voted for.
+/// The response to an order, with the highest epoch that this node has voted for.
 pub(crate) async fn order_response(group: &GroupHandle, ordered: Result<(), String>) -> OrderResponse {
     let status = group.status().await.and_then(|status| status.consensus);
     let granted = status

@@ -26,7 +26,7 @@ use crate::{AdminService, Answer};
 
 pub(crate) type RepublishStream = BoxStream<'static, Result<RepublishQuarantineResponse, Status>>;
 
-/// Maximum number of messages in an answer.
+/// Maximum number of messages in a response.
 const MAX_SHOWN: u32 = 1024;
 /// Maximum number of messages, and approximate size of their bodies, in one send.
 const SEND_MESSAGES: usize = 64;

@@ -20,7 +20,7 @@ use crate::offsets::CommitOrder;
 
 /// Requests that wait to be written to one client.
 const MAX_UNSENT: usize = 256;
-/// How long a client may take to answer.
+/// How long a client may take to respond.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A frame that waits to be written.

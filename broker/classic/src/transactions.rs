@@ -27,7 +27,7 @@ pub(crate) async fn end_transaction(api: &ClassicApi, request: &Request) -> Hand
             "no transaction has this commitLogOffset, msgId and producerGroup",
         )
     };
-    // The transaction may have ended already. A repeated decision then gets the answer of the first one.
+    // The transaction may have ended already. A repeated decision then gets the response of the first one.
     let record = api.service.transactions.current_record(record).await?;
     let StoredMessage { publish: message, first, stored_at } =
         message::load_named(api, request, record, UserAction::Publish, Codecs::ALL).await?.0;

@@ -54,11 +54,11 @@ impl Borrow<str> for ClientKey<'_> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    by_key: Mutex<HashMap<ClientKey<'static>, Client>>,
+    by_key: Mutex<HashMap<ClientKey<'static>, KnownClient>>,
 }
 
 #[derive(Debug)]
-struct Client {
+struct KnownClient {
     kind: ClientType,
     /// Open Telemetry streams. A client may have several.
     streams: u32,
@@ -67,7 +67,7 @@ struct Client {
     request_timeout: Option<Duration>,
 }
 
-impl Client {
+impl KnownClient {
     fn is_alive(&self, now: Instant) -> bool {
         self.streams > 0 || now.saturating_duration_since(self.last_call) < HEARTBEAT_TIMEOUT
     }
@@ -137,14 +137,18 @@ impl Clients {
         });
     }
 
-    fn update(&self, key: &ClientKey<'_>, now: Instant, change: impl FnOnce(&mut Client)) {
+    fn update(&self, key: &ClientKey<'_>, now: Instant, change: impl FnOnce(&mut KnownClient)) {
         let mut clients = self.by_key.lock();
         if let Some(client) = clients.get_mut::<str>(key.borrow()) {
             client.last_call = now;
             change(client);
         } else {
-            let mut client =
-                Client { kind: ClientType::Unspecified, streams: 0, last_call: now, request_timeout: None };
+            let mut client = KnownClient {
+                kind: ClientType::Unspecified,
+                streams: 0,
+                last_call: now,
+                request_timeout: None,
+            };
             change(&mut client);
             clients.insert(key.to_owned(), client);
         }

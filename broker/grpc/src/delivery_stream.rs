@@ -1,4 +1,4 @@
-//! The answer of a receive call: a stream of messages from this broker's log.
+//! The response to a receive call: a stream of messages from this broker's log.
 //!
 //! Messages count as received once the transport has sent all of them and the delivery timestamp, because a client may
 //! stop reading at any point before. If the stream breaks earlier, the client's call has failed, and all messages are
@@ -29,7 +29,7 @@ use crate::rejection::ok;
 /// The transport sends small messages together once it has buffered this many bytes.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// The recipient of an answer, as the client-facing broker knows it.
+/// The recipient of a response, as the client-facing broker knows it.
 #[derive(Clone)]
 pub(crate) struct ClientDelivery {
     pub(crate) api: Arc<GrpcApi>,
@@ -61,13 +61,13 @@ impl ClientDelivery {
     }
 }
 
-/// How much of an answer the transport has sent.
+/// How much of a response the transport has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SendProgress {
     /// No message was requested yet.
     NotStarted,
     Streaming,
-    /// The transport has the delivery timestamp, which ends the answer.
+    /// The transport has the delivery timestamp, which ends the response.
     TimestampQueued,
     /// The transport was made to flush its buffer.
     Flushing,
@@ -76,7 +76,7 @@ pub(crate) enum SendProgress {
 }
 
 impl SendProgress {
-    /// Whether the client may have received messages of an answer that stopped here.
+    /// Whether the client may have received messages of a response that stopped here.
     pub(crate) fn seen(self) -> Seen {
         if self == Self::NotStarted { Seen::Never } else { Seen::Maybe }
     }
@@ -200,7 +200,7 @@ impl DeliveryStream {
                     reservation.keep_only(self.last_message + FRAME_BYTES);
                 }
                 if self.loader.log.would_wait() {
-                    // Otherwise the answer would wait for memory that it holds itself.
+                    // Otherwise the response would wait for memory that it holds itself.
                     self.last_frame = None;
                 }
                 let remaining = std::mem::take(&mut self.remaining);

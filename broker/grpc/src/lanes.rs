@@ -23,7 +23,7 @@ use crate::route::group_of_broker;
 pub(crate) const NAME_SEPARATOR: char = '@';
 /// A route waits for two probes in a row at most, which must fit into the 3 s that clients wait for it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
-/// The answers to a probe count for this long. Go and Java may not start with a route that is out of date.
+/// The responses to a probe count for this long. Go and Java may not start with a route that is out of date.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The client that asks for a route.
@@ -57,7 +57,7 @@ impl Asker {
 pub(crate) struct Lanes {
     config: Arc<Config>,
     cluster: Cluster,
-    /// The time of the last probe, and the members that did not answer it.
+    /// The time of the last probe, and the members that did not respond it.
     silent: Mutex<Option<(Instant, BTreeSet<String>)>>,
 }
 
@@ -133,7 +133,7 @@ fn is_service_name(host: &str) -> bool {
 }
 
 /// The lanes without a `silent` member, if there are any and the client refreshes its routes. Otherwise the lanes with
-/// a member that answers: Go, Java and Rust must reach every address that they are given.
+/// a member that responds: Go, Java and Rust must reach every address that they are given.
 fn usable_ports(ports: &[u16], group: &BrokerGroup, silent: &BTreeSet<String>, asker: Asker) -> Vec<u16> {
     let (mut safe, mut served) = (Vec::new(), Vec::new());
     for (lane, port) in ports.iter().enumerate() {

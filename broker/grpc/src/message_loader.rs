@@ -15,7 +15,7 @@ use tracing::debug;
 
 use crate::message::delivered_message;
 
-/// How long an answer waits for memory for its next part.
+/// How long a response waits for memory for its next part.
 const NEXT_PART_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Loads the messages of one receive call.
@@ -33,7 +33,7 @@ pub(crate) struct MessageLoader {
     pub(crate) visible_again: Option<Instant>,
 }
 
-/// One part of an answer.
+/// One part of a response.
 #[derive(Debug, Default)]
 pub(crate) struct LoadedPart {
     pub(crate) messages: Vec<(ReceiptHandle, Message)>,
@@ -47,7 +47,7 @@ pub(crate) struct LoadedPart {
 }
 
 impl MessageLoader {
-    /// Loads the first part of an answer, with at least one message if any can be read. Waits for memory until `until`.
+    /// Loads the first part of a response, with at least one message if any can be read. Waits for memory until `until`.
     pub(crate) async fn load_first(self, deliveries: Vec<Delivery>, until: Instant) -> LoadedPart {
         let mut part = self.clone().load(deliveries.into(), until).await;
         while part.messages.is_empty() && !part.remaining.is_empty() {
@@ -58,7 +58,7 @@ impl MessageLoader {
         part
     }
 
-    /// Loads a complete answer for another broker, which buffers it before it relays the first message. The answer is
+    /// Loads a complete response for another broker, which buffers it before it relays the first message. The response is
     /// limited to about [`MAX_RELAYED_BYTES`]; the remaining deliveries count as unloaded.
     pub(crate) async fn load_all(self, deliveries: Vec<Delivery>, until: Instant) -> LoadedPart {
         let mut answer = self.clone().load_first(deliveries, until).await;
@@ -75,7 +75,7 @@ impl MessageLoader {
         answer
     }
 
-    /// Loads the next part of an answer. The answer ends early if there is not enough memory.
+    /// Loads the next part of a response. The response ends early if there is not enough memory.
     pub(crate) async fn load_next(self, deliveries: VecDeque<Delivery>) -> LoadedPart {
         self.load(deliveries, Instant::now() + NEXT_PART_TIMEOUT).await
     }

@@ -34,7 +34,7 @@ use crate::times::{lookup_end, poll_end, receive_visibility_timeout, relay_end, 
 /// How long delivered messages wait for memory. Shorter than any visibility timeout, so that no other consumer gets
 /// them in the meantime.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stopping broker waits for the answers to polls, if their leader does not respond when it is asked to.
+/// How long a stopping broker waits for the responses to polls, if their leader does not respond when it is asked to.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 const MAX_ATTEMPT_ID_BYTES: usize = 256;
 
@@ -233,7 +233,7 @@ fn client_delivery(
 }
 
 /// The result of a poll, or `None` if this broker stops. A poll that has begun gets [`LAST_ANSWERS`] to end: its leader
-/// may have delivered messages already, and if the answer were lost, they would stay invisible for a while.
+/// may have delivered messages already, and if the response were lost, they would stay invisible for a while.
 async fn before_stop<T, E>(
     stop: &CancellationToken,
     poll: impl Future<Output = Result<T, E>>,
@@ -270,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn a_stopping_broker_waits_for_answers_that_may_contain_messages() {
         let stop = CancellationToken::new();
-        // Each answer arrives after the stop.
+        // Each response arrives after the stop.
         let stopped = &stop;
         let after_stop = |result: Result<u8, u8>| async move {
             stopped.cancelled().await;

@@ -1,4 +1,4 @@
-//! The answer of a receive call that another broker delivers to a client of this one.
+//! The response to a receive call that another broker delivers to a client of this one.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -94,8 +94,8 @@ impl Drop for RelayedDelivery {
     }
 }
 
-/// Removes an error after the delivery timestamp. The other broker may die as soon as it has answered. The client still
-/// gets the whole answer, and its messages must not be redelivered early.
+/// Removes an error after the delivery timestamp. The other broker may die as soon as it has responded. The client still
+/// gets the whole response, and its messages must not be redelivered early.
 fn discard_late_error(items: &mut VecDeque<Result<ReceiveMessageResponse, tonic::Status>>) {
     let is_complete = items.iter().rev().nth(1).is_some_and(|item| {
         matches!(item, Ok(ReceiveMessageResponse { content: Some(Content::DeliveryTimestamp(_)) }))

@@ -45,7 +45,7 @@ impl Producers for &GrpcApi {
     }
 }
 
-/// Asks producers of another broker. The result is empty if that broker does not answer.
+/// Asks producers of another broker. The result is empty if that broker does not respond.
 async fn ask_broker(
     api: &GrpcApi,
     member: &str,

@@ -7,7 +7,7 @@
 //! The log keeps the message bodies. The state only refers to their records.
 //!
 //! The files form layers. A file imports from its own layer and from earlier ones, and only a module and its children
-//! import each other. The folder of a subject can have files in several layers.
+//! import each other. The directory of a subject can have files in several layers.
 //!
 //! 1. Values: `types`, `features`, `topics`, `users`, `message`, `metadata`, `classic`, a consumer group's settings
 //!    and filter results, and the helpers `tables` and `codec::fields`.

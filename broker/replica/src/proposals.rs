@@ -17,7 +17,7 @@ use super::input::Proposal;
 use super::polls::WaitingPoll;
 use super::progress::LogProgress;
 
-/// No further proposal joins a batch that has reached this size. A batch of this size is still in the processor's cache
+/// No further proposal joins a batch that has reached this size. A batch of this size is still in the CPU's cache
 /// when the log writes it.
 const FULL_BATCH_BYTES: usize = 128 << 10;
 

@@ -76,7 +76,7 @@ pub struct Replica {
 }
 
 impl JoiningReplica {
-    /// Joins the group. The data folder stays locked until the returned [`DataFolder`] is dropped.
+    /// Joins the group. The data directory stays locked until the returned [`DataFolder`] is dropped.
     pub fn join(self, membership: Membership) -> (Replica, DataFolder) {
         let Self { settings, identity, host, inputs, disk, publisher } = self;
         let (node, timing, seed) = (identity.node, settings.timing.clone(), host.seed);

@@ -22,7 +22,7 @@ pub type OpenLog =
 
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The data folder.
+    /// The data directory.
     pub data: PathBuf,
     pub cluster: String,
     pub group: GroupId,

@@ -308,7 +308,7 @@ impl Replica {
                 self.snapshots.retry_at = Some(if retries_at_once { now } else { now + RETRY_AFTER });
                 warn!(group = %self.identity.group, error, "cannot write a snapshot");
             }
-            // The folder may already have the snapshot that the leader is sending, which must stay.
+            // The directory may already have the snapshot that the leader is sending, which must stay.
             None if self.is_receiving_snapshot() => {}
             None => self.host.jobs.blocking(|| self.snapshots.remove_unusable()),
         }

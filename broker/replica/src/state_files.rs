@@ -93,7 +93,7 @@ pub(crate) struct UnfinishedTransfer {
     pub(crate) membership: Option<Membership>,
 }
 
-/// The file `refill` in the data folder. While the marker is set, the log is incomplete and must not be used.
+/// The file `refill` in the data directory. While the marker is set, the log is incomplete and must not be used.
 #[derive(Debug)]
 pub(crate) struct TransferMarker {
     file: StateFile,

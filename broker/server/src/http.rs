@@ -1,6 +1,6 @@
 //! The HTTP port for probes and metrics (8080).
 //!
-//! A broker is live while it has no fatal error, its replica takes steps, and its disk answers. It is ready when it can
+//! A broker is live while it has no fatal error, its replica takes steps, and its disk responds. It is ready when it can
 //! answer client calls: as the leader, or by forwarding them to a leader that it is connected to. A follower also stays
 //! ready through a failover.
 

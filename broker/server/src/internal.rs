@@ -24,11 +24,11 @@ use crate::listen::accept;
 const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 const MAX_FRAME: u32 = 1 << 20;
-/// Detects connections to brokers that are gone. Answers to them would otherwise keep their memory.
+/// Detects connections to brokers that are gone. Responses to those brokers would otherwise keep their memory.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Another broker forwards all calls of its clients over one connection. Their long polls must not block other calls.
 const MAX_STREAMS: u32 = 1 << 20;
-/// Time for a caller to read a refusal before its connection is closed.
+/// Time for a caller to read a rejection before its connection is closed.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
 /// Accepts calls over mutual TLS, and calls with a token that this broker knows. A broker without credentials accepts

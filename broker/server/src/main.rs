@@ -40,7 +40,7 @@ use tokio::signal::unix::signal;
 
 use crate::logging::LogFormat;
 
-/// The allocator of the C library takes a sixth of the processor time of a send.
+/// The allocator of the C library takes a sixth of the CPU time of a send.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -53,7 +53,7 @@ const DEV_HOURS: u64 = 72;
 const STOP_DELAY: Duration = Duration::from_secs(2);
 /// How long the process of a replicated broker stays after that. Meanwhile, connections to its closed port
 /// are refused at once, and clients, which reconnect within 1 s, change to another broker. A pod that has ended does
-/// not answer at all until every node knows it, and Java clients wait 3 s for an answer.
+/// not respond at all until every node knows it, and Java clients wait 3 s for a response.
 const MIN_STOP_TIME: Duration = Duration::from_secs(2);
 /// Kubernetes creates this file in every container, and shows its content as the reason why the container has ended.
 const TERMINATION_LOG: &str = "/dev/termination-log";
@@ -113,7 +113,7 @@ impl ConfigArgument {
 
 #[derive(Debug, Args)]
 struct Dev {
-    /// Data folder. Created if it does not exist.
+    /// Data directory. Created if it does not exist.
     #[arg(long, value_name = "DIR", default_value = "mainstay-data")]
     data: PathBuf,
     /// Address for clients. By default, administration uses the next port, and probes and metrics the previous one.

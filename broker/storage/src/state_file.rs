@@ -1,7 +1,7 @@
 //! A small durable value in a file of its own: state that a replica must keep besides its log.
 //!
 //! The file holds a header (magic, version, length, generation, checksum) and the value. A new value is written to a
-//! temporary file, synced, and renamed over the old one; then the folder is synced.
+//! temporary file, synced, and renamed over the old one; then the directory is synced.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};

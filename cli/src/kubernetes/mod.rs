@@ -81,7 +81,7 @@ pub(crate) enum KubernetesCommand {
     },
     /// Save objects, events and logs of a cluster on Kubernetes for a bug report, without Secrets.
     Report {
-        /// A new folder for the files.
+        /// A new directory for the files.
         #[arg(default_value = "mainstay-report")]
         folder: PathBuf,
     },

@@ -1,6 +1,6 @@
 //! `mainstay log …`: checks, prints and repairs the log of a stopped broker.
 //!
-//! Each command locks the data folder, which fails while the broker is running. `verify` and `dump` change no files.
+//! Each command locks the data directory, which fails while the broker is running. `verify` and `dump` change no files.
 
 mod dump;
 mod report;
@@ -47,7 +47,7 @@ pub(crate) enum LogCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct DataArgs {
-    /// The broker's data folder.
+    /// The broker's data directory.
     #[arg(long, value_name = "FOLDER")]
     data: PathBuf,
 }
@@ -58,7 +58,7 @@ pub(crate) struct RepairArgs {
     /// Complete interrupted operations and cut a write that never became durable, as a start of the broker does.
     #[arg(long)]
     cut_torn_tail: bool,
-    /// Keep the log before the first damage and move the rest into a folder beside it. Only for a broker without other
+    /// Keep the log before the first damage and move the rest into a directory beside it. Only for a broker without other
     /// replicas. Intact messages after the damage go into quarantine; `mainstay quarantine republish` sends them again.
     #[arg(long)]
     set_aside_damage: bool,
@@ -69,7 +69,7 @@ pub(crate) struct RepairArgs {
 }
 
 impl DataArgs {
-    /// Locks the data folder. Any other folder is refused and stays unchanged.
+    /// Locks the data directory. Any other directory is refused and stays unchanged.
     fn lock(&self) -> anyhow::Result<DataFolder> {
         if !self.data.join("format").exists() {
             bail!("{} is not the data folder of a broker: it has no file \"format\"", self.data.display());

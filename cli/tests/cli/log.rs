@@ -1,4 +1,4 @@
-//! `mainstay log` on real data folders: output, exit codes and repairs.
+//! `mainstay log` on real data directories: output, exit codes and repairs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ fn batches(count: u64) -> Vec<Batch> {
     (1..=count).map(&mut batch).collect()
 }
 
-/// Creates a data folder with a log of several segments, and returns the path of the last one.
+/// Creates a data directory with a log of several segments, and returns the path of the last one.
 fn data_folder() -> (tempfile::TempDir, PathBuf) {
     let data = tempfile::tempdir().unwrap();
     let locked = DataFolder::open(&RealFileSystem, data.path()).unwrap();

@@ -12,7 +12,7 @@ use crate::admin::Admin;
 use crate::cluster::{Cluster, Policy, name};
 use crate::launcher::Launcher;
 use crate::scenarios::{PLAIN, Scenario};
-use crate::worker::{Part, Worker};
+use crate::worker::{Worker, WorkerPart};
 
 const LANGUAGE: &str = "rust";
 const SCENARIO: Scenario = Scenario { name: "orders", queues: 8, ..PLAIN };
@@ -40,7 +40,7 @@ pub(crate) async fn run(program: &Path, folder: &Path) -> Result<()> {
     let start = |role: &str, options: &str, more: &[&str]| {
         let common = ["--endpoints", &endpoint, "--topic", TOPIC, "--group", TOPIC];
         let words = common.into_iter().chain(options.split(' ')).chain(more.iter().copied());
-        let part = Part { name: role.to_owned(), arguments: words.map(str::to_owned).collect() };
+        let part = WorkerPart { name: role.to_owned(), arguments: words.map(str::to_owned).collect() };
         Worker::start(launcher.driver(LANGUAGE), folder, role, &[part])
     };
     let mut consumer = start("consumer", CONSUME, &["--idle-after", &producer_ended.to_string_lossy()])?;

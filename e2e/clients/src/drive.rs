@@ -66,8 +66,8 @@ struct Part {
 
 #[derive(Debug, Subcommand)]
 enum Role {
-    Produce(produce::Options),
-    Consume(consume::Options),
+    Produce(produce::ProduceOptions),
+    Consume(consume::ConsumeOptions),
 }
 
 /// What the parts of one process share.

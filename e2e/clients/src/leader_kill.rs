@@ -23,7 +23,7 @@ use crate::report::Report;
 use crate::scenarios::Scenario;
 use crate::selection::Selection;
 use crate::timings::Step;
-use crate::worker::{Counts, Part, Worker};
+use crate::worker::{Counts, Worker, WorkerPart};
 use crate::workloads::{Evidence, Workload};
 
 /// Acknowledged sends of each producer before the kill, and after it.
@@ -41,7 +41,7 @@ pub(crate) fn test_name(subject: &str) -> String {
 }
 
 /// The programs of one language: one with all producers, one with all consumers.
-struct Client {
+struct LanguageWorkers {
     language: &'static str,
     producers: Worker,
     consumers: Worker,
@@ -65,7 +65,7 @@ pub(crate) struct Run {
     cluster: Cluster,
     /// Whether the clients speak the classic protocol.
     classic: bool,
-    clients: Vec<Client>,
+    clients: Vec<LanguageWorkers>,
     cells: Vec<Cell>,
     /// Language, workload, and the reason why the library does not support it.
     unsupported: Vec<(&'static str, Workload, &'static str)>,
@@ -175,8 +175,10 @@ impl Run {
             senders.push(user.producer(&endpoint, &topic, workload));
             receivers.push(user.consumer(&endpoint, &topic, workload));
             if workload.second_member {
-                receivers
-                    .push(Part { name: second_member(&topic), ..user.consumer(&endpoint, &topic, workload) });
+                receivers.push(WorkerPart {
+                    name: second_member(&topic),
+                    ..user.consumer(&endpoint, &topic, workload)
+                });
             }
             if workload.scenario.dead_letters {
                 readers.push(user.reader(&endpoint, &topic));
@@ -204,12 +206,12 @@ impl Run {
         if self.classic {
             add_file(&mut senders, "--send-until", &self.sent_enough);
         }
-        let start = |role: &str, parts: &[Part]| {
+        let start = |role: &str, parts: &[WorkerPart]| {
             Worker::start(launcher.driver(language), folder, &format!("{language} {role}"), parts)
         };
         let consumers = start("consumers", &receivers)?;
         let producers = start("producers", &senders)?;
-        self.clients.push(Client { language, producers, consumers, end: Ok(()) });
+        self.clients.push(LanguageWorkers { language, producers, consumers, end: Ok(()) });
         Ok(())
     }
 
@@ -233,7 +235,7 @@ impl Run {
     async fn wait_counts<E: Fn(&Counts) -> bool + Send>(
         &mut self,
         step: Step,
-        goal: impl for<'a> Fn(&Cell, &'a Client) -> Option<(&'a Worker, String, E)>,
+        goal: impl for<'a> Fn(&Cell, &'a LanguageWorkers) -> Option<(&'a Worker, String, E)>,
     ) {
         let began = Instant::now();
         let cells = self.cells.iter_mut().filter(|cell| cell.problem.is_none());
@@ -341,7 +343,7 @@ impl Run {
 }
 
 impl Cell {
-    fn files(&self, client: &Client) -> Files {
+    fn files(&self, client: &LanguageWorkers) -> Files {
         let scenario: &Scenario = &self.workload.scenario;
         let sent = |name: String| client.producers.history(&name);
         let received = |name: String| client.consumers.history(&name);

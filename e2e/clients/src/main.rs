@@ -61,7 +61,7 @@ struct Arguments {
     folder: PathBuf,
     /// Run only the tests with or without a kill of the leader
     #[arg(long)]
-    part: Option<Part>,
+    part: Option<Suite>,
     /// Run only what records timings for `cargo xtask bench pauses`, with less load
     #[arg(long)]
     timed: bool,
@@ -82,7 +82,7 @@ enum Command {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum Suite {
     OneBroker,
     LeaderKill,
 }
@@ -130,11 +130,11 @@ async fn all(arguments: &Arguments, report: &Report) -> Result<()> {
     programs.extend(selection.has_example().then_some(example::NAME));
     // In parallel, because some are downloaded and others are compiled.
     try_join_all(programs.iter().map(|language| launcher.install(language))).await?;
-    if arguments.part != Some(Part::LeaderKill) && !selection.scenario_names().is_empty() {
+    if arguments.part != Some(Suite::LeaderKill) && !selection.scenario_names().is_empty() {
         let results = one_broker::all(&program, &folder, &launcher, &selection, report).await?;
         println!("\n{}\n", results.render(&selection.languages, &selection.scenario_names()));
     }
-    if arguments.part != Some(Part::OneBroker) {
+    if arguments.part != Some(Suite::OneBroker) {
         with_a_leader_kill(&program, &folder, &launcher, &selection, report).await;
     }
     Ok(())

@@ -29,7 +29,7 @@ pub(crate) async fn all(
 ) -> Result<Results> {
     let without_auth = TestBroker::new(Broker::single(program, folder, "open", false).await?)?;
     let with_auth = TestBroker::new(Broker::single(program, folder, "with-auth", true).await?)?;
-    let run = Run { without_auth, with_auth, launcher, selection, report };
+    let run = OneBrokerRun { without_auth, with_auth, launcher, selection, report };
     let mut results = Results::default();
     for languages in selection.by_protocol().iter().filter(|languages| !languages.is_empty()) {
         let began = Instant::now();
@@ -45,7 +45,7 @@ pub(crate) async fn all(
     Ok(results)
 }
 
-struct Run<'a> {
+struct OneBrokerRun<'a> {
     without_auth: TestBroker,
     with_auth: TestBroker,
     launcher: &'a Launcher,
@@ -53,7 +53,7 @@ struct Run<'a> {
     report: &'a Report,
 }
 
-impl Run<'_> {
+impl OneBrokerRun<'_> {
     /// Runs all scenarios with one client.
     async fn client(&self, language: &'static str) -> Result<(&'static str, BTreeMap<String, Verdict>)> {
         let scenarios = self.selection.scenarios(language);

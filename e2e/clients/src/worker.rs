@@ -30,7 +30,7 @@ pub(crate) struct Counts {
 }
 
 #[derive(Debug, Deserialize)]
-struct Line {
+struct ProgressLine {
     client: String,
     #[serde(flatten)]
     counts: Counts,
@@ -38,7 +38,7 @@ struct Line {
 
 /// A command line for one part, and the name of its client.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct WorkerPart {
     pub(crate) name: String,
     pub(crate) arguments: Vec<String>,
 }
@@ -56,7 +56,12 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Starts the program. The histories of its parts go to `folder`.
-    pub(crate) fn start(mut command: Command, folder: &Path, name: &str, parts: &[Part]) -> Result<Self> {
+    pub(crate) fn start(
+        mut command: Command,
+        folder: &Path,
+        name: &str,
+        parts: &[WorkerPart],
+    ) -> Result<Self> {
         for (number, part) in parts.iter().enumerate() {
             command.args((number > 0).then_some("+"));
             command.args(["--name", &part.name]).args(&part.arguments).args([
@@ -75,7 +80,7 @@ impl Worker {
         tokio::spawn(async move {
             let mut lines = BufReader::new(output).lines();
             while let Ok(Some(line)) = lines.next_line().await {
-                if let Ok(line) = serde_json::from_str::<Line>(&line) {
+                if let Ok(line) = serde_json::from_str::<ProgressLine>(&line) {
                     sender.send_modify(|counts| {
                         counts.insert(line.client, line.counts);
                     });

@@ -24,7 +24,7 @@ const MAX_FOUND: usize = 64;
 const MAX_FOUND_BYTES: usize = 4 << 20;
 /// Messages that are read from one queue before it is the turn of the next.
 const STEP: u64 = 64;
-/// A search that has found something ends this much earlier. Some tools take the first answer of any broker group,
+/// A search that has found something ends this much earlier. Some tools take the first response of any broker group,
 /// which must not be the notice of another group.
 const FOUND_LEAD: Duration = Duration::from_secs(1);
 /// Every Java client has this producer group, even a tool.

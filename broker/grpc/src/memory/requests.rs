@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    /// A service that answers after reading the complete request.
+    /// A service that responds after reading the complete request.
     async fn reads_all(request: Request<Body>) -> Result<Response<Body>, Infallible> {
         let mut body = request.into_body();
         while let Some(Ok(_)) = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await

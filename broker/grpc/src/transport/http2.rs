@@ -1,6 +1,6 @@
 //! One task for each gRPC connection, which also runs its small calls.
 //!
-//! So calls that arrive together reach the replica together, and their answers leave in one write. With a task for each
+//! So calls that arrive together reach the replica together, and their responses leave in one write. With a task for each
 //! call, threads would wake each other and compete for the connection's lock.
 
 use std::convert::Infallible;
@@ -42,12 +42,12 @@ const MAX_FRAME: u32 = 64 << 10;
 pub const MAX_HEADER_BYTES: u32 = 16 << 10;
 const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A dead connection is closed within this time: an answer under way, silence, and a ping without an answer. Data that
+/// A dead connection is closed within this time: a response under way, silence, and a ping without a response. Data that
 /// was written longer ago to a connection that is still open has therefore arrived.
 pub(crate) const DEAD_CONNECTION_TIMEOUT: Duration =
     Duration::from_secs(KEEPALIVE.as_secs() + 2 * KEEPALIVE_TIMEOUT.as_secs());
 
-/// The future answer to a call.
+/// The future response to a call.
 pub(crate) struct PendingResponse {
     pub(crate) response: BoxFuture<'static, Result<Response<Body>, Infallible>>,
     pub(crate) placement: Placement,
@@ -68,7 +68,7 @@ type RunningCall = BoxFuture<'static, ()>;
 #[derive(Default)]
 struct Accepted {
     calls: Vec<RunningCall>,
-    /// Hyper executes each call right after the service has begun its answer.
+    /// Hyper executes each call right after the service has begun its response.
     next: Placement,
 }
 

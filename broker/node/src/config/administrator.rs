@@ -335,7 +335,7 @@ mod tests {
         assert!(problem.contains("replaced faster"), "{problem}");
     }
 
-    /// The directory itself is a link, and the files are in different folders.
+    /// The directory itself is a link, and the files are in different directories.
     #[test]
     fn files_may_be_anywhere() {
         let folder = tempfile::tempdir().unwrap();

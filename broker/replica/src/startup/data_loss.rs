@@ -22,7 +22,7 @@ const INTEGRITY: &str = "standing";
 /// Exists in every log.
 const CHECKPOINT: &str = "log/mark";
 
-/// Whether the folder belonged to a group and has lost its log. Call this, and record the loss, before the log is
+/// Whether the directory belonged to a group and has lost its log. Call this, and record the loss, before the log is
 /// opened: opening creates a new log, and a later start could not tell any more.
 pub(super) fn log_is_lost(fs: &dyn FileSystem, folder: &DataFolder) -> bool {
     if planted(Fault::MissLostLog) {

@@ -1,4 +1,4 @@
-//! Opens the data folder of a replica. An identity is created with the folder: a node id, and the cluster and group.
+//! Opens the data directory of a replica. An identity is created with the directory: a node id, and the cluster and group.
 
 mod bootstrap;
 mod data_loss;
@@ -24,11 +24,11 @@ const FILE: &str = "node";
 const FORMAT: u8 = 1;
 const FIXED_LEN: usize = 1 + 8 + 4;
 
-/// Opens the data folder of a replica, or creates its files in a new one. `host` gets the replica's node id. Blocks on
+/// Opens the data directory of a replica, or creates its files in a new one. `host` gets the replica's node id. Blocks on
 /// the disk.
 ///
 /// # Errors
-/// When a file in the folder cannot be used, or belongs to another replica.
+/// When a file in the directory cannot be used, or belongs to another replica.
 pub fn open(
     settings: Settings,
     fs: &Arc<dyn FileSystem>,
@@ -45,7 +45,7 @@ pub fn open(
     Ok((JoiningReplica { settings, identity, host, inputs, disk, publisher }, handle))
 }
 
-/// Reads the identity, or creates one for a new folder. Fails if the folder belongs to another cluster or group.
+/// Reads the identity, or creates one for a new directory. Fails if the directory belongs to another cluster or group.
 fn identify(fs: &Arc<dyn FileSystem>, folder: &DataFolder, of: &Settings) -> Result<NodeId, StartError> {
     let (cluster, group) = (of.cluster.as_str(), of.group);
     let mut file = StateFile::open(Arc::clone(fs), folder.path().join(FILE))?;

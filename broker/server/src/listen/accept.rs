@@ -67,7 +67,7 @@ async fn handshake<Handshake: Future<Output = io::Result<TlsStream<Socket>>>>(
     mut socket: Socket,
     tls: impl FnOnce(Socket) -> Handshake,
 ) -> io::Result<Option<Connection>> {
-    // With Nagle's algorithm, the end of an answer may wait 40 ms for the acknowledgement of its beginning.
+    // With Nagle's algorithm, the end of a response may wait 40 ms for the acknowledgement of its beginning.
     socket.tcp().set_nodelay(true)?;
     let Some(first) = socket.peek().await? else { return Ok(None) };
     Ok(Some(if first == TLS_HANDSHAKE {

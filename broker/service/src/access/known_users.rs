@@ -24,7 +24,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct KnownUsers {
     group: GroupHandle,
-    /// The last answer of the metadata group's leader, until this broker has applied as much.
+    /// The last response of the metadata group's leader, until this broker has applied as much.
     fetched: ArcSwap<Metadata>,
     caught_up: SetOnce<()>,
 }
@@ -88,7 +88,7 @@ impl KnownUsers {
         }
     }
 
-    /// `None` if the leader of the metadata group does not answer.
+    /// `None` if the leader of the metadata group does not respond.
     async fn fetch(&self, cluster: &Cluster) -> Option<()> {
         if let Some(newer) = fetch_newer(cluster, self.newest().version, Duration::ZERO, None).await.ok()? {
             self.fetched.store(Arc::new(newer));

@@ -148,7 +148,7 @@ pub(crate) fn metadata_to_wire(metadata: &Metadata) -> control::WatchMetadataRes
     }
 }
 
-/// The metadata in an answer of the metadata group's leader.
+/// The metadata in a response of the metadata group's leader.
 pub(crate) fn metadata(answer: &control::WatchMetadataResponse) -> Result<Metadata> {
     let topics = answer.topics.iter().map(|topic| {
         Ok(Topic {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use mainstay_messaging::classic::{Pulled, QueuedMessage};
-use mainstay_messaging::{Delivery, GroupName, Publish, ReceiptHandle, TopicName};
+use mainstay_messaging::{Delivery, Publish, ReceiptHandle};
 use mainstay_node::connection::ConnectionHandle;
 use mainstay_node::host::GroupHandle;
 use mainstay_node::memory::{AnswerReservation, AnswerShares};

@@ -102,7 +102,7 @@ impl LogCore {
         Space::classify(Space::Plenty, free, HEADER_BLOCK + self.segment_bytes, false, false)
     }
 
-    /// Stores in the group's folder why the log stopped.
+    /// Stores in the group's directory why the log stopped.
     pub(crate) fn store_stop_reason(&self, error: &LogError) {
         if let Some(directory) = self.folder.parent() {
             Stopped::store(&*self.fs, directory, error);

@@ -40,7 +40,7 @@ pub struct SegmentReport {
     pub has_index_file: bool,
 }
 
-/// The content of a group's folder.
+/// The content of a group's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InspectionReport {
     pub group: GroupId,
@@ -72,7 +72,7 @@ pub struct InspectionReport {
     pub stopped: Option<Stopped>,
 }
 
-/// Reads every batch and every snapshot. Damage is part of the report; an error means that the folder could not be
+/// Reads every batch and every snapshot. Damage is part of the report; an error means that the directory could not be
 /// inspected.
 pub fn verify(fs: Arc<dyn FileSystem>, directory: &Path) -> Result<InspectionReport, OpenError> {
     let inspection = Inspection::open(fs, directory)?;
@@ -86,7 +86,7 @@ pub fn verify(fs: Arc<dyn FileSystem>, directory: &Path) -> Result<InspectionRep
     Ok(report)
 }
 
-/// The folder under inspection.
+/// The directory under inspection.
 struct Inspection {
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,

@@ -109,7 +109,7 @@ pub(crate) struct Scan {
     pub(crate) damage: Option<FoundDamage>,
 }
 
-/// Base positions of the segments in a folder, in order.
+/// Base positions of the segments in a directory, in order.
 pub(crate) fn list_segments(fs: &dyn FileSystem, folder: &Path) -> Result<Vec<LogPosition>, IoFailure> {
     let names = fs.list(folder).during("list", folder)?;
     let mut bases: Vec<_> = names.iter().filter_map(|name| parse_segment_name(name.to_str()?)).collect();

@@ -23,7 +23,7 @@ use crate::segment::{index_path, segment_path};
 
 const COPY_CHUNK: u64 = 4 * 1024 * 1024;
 const REASON_FILE: &str = "why";
-/// This file exists in a `damaged-<n>/` folder until its intact batches are in quarantine files. It holds the index
+/// This file exists in a `damaged-<n>/` directory until its intact batches are in quarantine files. It holds the index
 /// after which they begin.
 pub(super) const UNRESCUED: &str = "unrescued";
 
@@ -33,9 +33,9 @@ pub struct CorruptSuffix {
     /// The last batch that the log keeps, and the log position after it.
     pub kept_through: EntryId,
     pub kept_end: LogPosition,
-    /// The folder with everything that was moved.
+    /// The directory with everything that was moved.
     pub folder: PathBuf,
-    /// The moved files. They keep the names that they had in the log's folders.
+    /// The moved files. They keep the names that they had in the log's directories.
     pub moved: Vec<PathBuf>,
     /// Total bytes of the moved files.
     pub bytes: u64,
@@ -116,7 +116,7 @@ struct Mover<'a> {
 }
 
 impl Mover<'_> {
-    /// The suffix that is being moved. The first call creates its folder.
+    /// The suffix that is being moved. The first call creates its directory.
     fn suffix(&mut self) -> Result<&mut CorruptSuffix, IoFailure> {
         if self.suffix.is_none() {
             let mut number = 1;
@@ -153,7 +153,7 @@ impl Mover<'_> {
         replace_file(self.fs, &path, &[IoSlice::new(after.0.to_string().as_bytes())]).map(drop)
     }
 
-    /// Moves a file into the folder, durably.
+    /// Moves a file into the directory, durably.
     fn move_file(&mut self, path: &Path) -> Result<(), IoFailure> {
         let fs = self.fs;
         if !fs.exists(path).during("stat", path)? {

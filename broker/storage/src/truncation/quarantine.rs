@@ -145,7 +145,7 @@ impl QuarantineFile {
         Ok(summary)
     }
 
-    /// All quarantine files of a folder, ordered by their first index.
+    /// All quarantine files of a directory, ordered by their first index.
     pub(crate) fn list(fs: &dyn FileSystem, folder: &Path, group: GroupId) -> Result<Vec<Self>, OpenError> {
         let names = fs.list(folder).during("list", folder)?;
         let complete = names.iter().filter(|name| name.to_string_lossy().ends_with(SUFFIX));

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LAST_CALLS: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
-pub(super) struct Options {
+pub(super) struct ConsumeOptions {
     #[arg(long)]
     history: PathBuf,
     #[arg(long, default_value = "simple", value_parser = ["simple", "push"])]
@@ -64,7 +64,7 @@ pub(super) struct Options {
 
 struct Consumer<'a> {
     driver: &'a Driver<'a>,
-    options: &'a Options,
+    options: &'a ConsumeOptions,
     client: Client<'a>,
     history: Recorder,
     /// A busy session or an unreachable broker also restarts the idle time: neither shows that no messages are left.
@@ -72,7 +72,7 @@ struct Consumer<'a> {
     is_ending: Cell<bool>,
 }
 
-pub(super) async fn run(driver: &Driver<'_>, part: &Part, options: &Options) -> Result<()> {
+pub(super) async fn run(driver: &Driver<'_>, part: &Part, options: &ConsumeOptions) -> Result<()> {
     let group = Some(part.group.clone().context("consume needs --group")?);
     let (filter, sql) = (options.filter.clone(), options.sql);
     let role = json!({

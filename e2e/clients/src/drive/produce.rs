@@ -23,7 +23,7 @@ const LAST_CALLS: Duration = Duration::from_secs(10);
 const BODY_BYTES: usize = 256;
 
 #[derive(Debug, Args)]
-pub(super) struct Options {
+pub(super) struct ProduceOptions {
     #[arg(long)]
     history: PathBuf,
     /// With 0, the producer sends until it is stopped
@@ -53,7 +53,7 @@ enum Kind {
 
 struct Producer<'a> {
     part: &'a Part,
-    options: &'a Options,
+    options: &'a ProduceOptions,
     client: Client<'a>,
     history: Recorder,
     counts: RefCell<Counts>,
@@ -61,7 +61,7 @@ struct Producer<'a> {
     began: Instant,
 }
 
-pub(super) async fn run(driver: &Driver<'_>, part: &Part, options: &Options) -> Result<()> {
+pub(super) async fn run(driver: &Driver<'_>, part: &Part, options: &ProduceOptions) -> Result<()> {
     let history = Recorder::create(&options.history, driver.language, part, json!({}))?;
     let (sender, checks) = unbounded_channel();
     let callbacks = (options.kind == Kind::Transaction).then_some(sender);

@@ -6,7 +6,7 @@ use mainstay_checker::timing;
 
 use crate::HANG_LIMIT;
 use crate::classic::is_classic;
-use crate::worker::Part;
+use crate::worker::WorkerPart;
 use crate::workloads::Workload;
 
 pub(crate) fn producer(topic: &str) -> String {
@@ -36,7 +36,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn producer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
+    pub(crate) fn producer(&self, endpoint: &str, topic: &str, workload: &Workload) -> WorkerPart {
         let rate = match is_classic(&self.name) {
             // A pause is measured from one send to the next.
             _ if timing::is_measured() && workload.shows_pauses() => "20",
@@ -49,11 +49,11 @@ impl User {
         self.part(producer(topic), endpoint, topic, &options)
     }
 
-    pub(crate) fn plain_producer(&self, endpoint: &str, topic: &str) -> Part {
+    pub(crate) fn plain_producer(&self, endpoint: &str, topic: &str) -> WorkerPart {
         self.part(revoked_producer(topic), endpoint, topic, &["produce", "--rate", "2", "--in-flight", "2"])
     }
 
-    pub(crate) fn consumer(&self, endpoint: &str, topic: &str, workload: &Workload) -> Part {
+    pub(crate) fn consumer(&self, endpoint: &str, topic: &str, workload: &Workload) -> WorkerPart {
         let own = ["--group", topic, "consume"];
         self.part(
             consumer(topic),
@@ -64,7 +64,7 @@ impl User {
     }
 
     /// A consumer of the group's dead-letter queue.
-    pub(crate) fn reader(&self, endpoint: &str, topic: &str) -> Part {
+    pub(crate) fn reader(&self, endpoint: &str, topic: &str) -> WorkerPart {
         let group = format!("{topic}-reader");
         let own = ["--group", &group, "consume"];
         let dead = format!("%DLQ%{topic}");
@@ -72,12 +72,12 @@ impl User {
         self.part(reader(topic), endpoint, &dead, &arguments)
     }
 
-    fn part(&self, name: String, endpoint: &str, topic: &str, own: &[&str]) -> Part {
+    fn part(&self, name: String, endpoint: &str, topic: &str, own: &[&str]) -> WorkerPart {
         let start_timeout = HANG_LIMIT.as_secs().to_string();
         let common = ["--endpoints", endpoint, "--topic", topic, "--start-timeout", &start_timeout];
         let user = ["--access-key", &self.name, "--secret-key", &self.secret];
         let arguments = common.iter().chain(&user).chain(own).map(|word| (*word).to_owned()).collect();
-        Part { name, arguments }
+        WorkerPart { name, arguments }
     }
 }
 
@@ -93,7 +93,7 @@ fn receiving(language: &str) -> Vec<&'static str> {
 }
 
 /// Gives each part an option that names a file.
-pub(crate) fn add_file(parts: &mut [Part], option: &str, file: &Path) {
+pub(crate) fn add_file(parts: &mut [WorkerPart], option: &str, file: &Path) {
     for part in parts {
         part.arguments.extend([option.to_owned(), file.display().to_string()]);
     }

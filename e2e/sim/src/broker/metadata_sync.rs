@@ -10,7 +10,7 @@ use crate::post::WatchAnswer;
 
 /// The step that is not finished.
 #[derive(Debug, Default)]
-enum Pending {
+enum PendingSync {
     /// The node does not lead.
     #[default]
     Leadership,
@@ -26,7 +26,7 @@ enum Pending {
 #[derive(Debug, Default)]
 pub(super) struct MetadataFollower {
     sync: MetadataSync,
-    pending: Pending,
+    pending: PendingSync,
     /// The node to ask: the last one that has answered, or the next one.
     asked: usize,
     /// A late answer to an earlier call is as good as any other.
@@ -36,8 +36,8 @@ pub(super) struct MetadataFollower {
 impl MetadataFollower {
     pub(super) fn next(&self) -> Option<Moment> {
         match self.pending {
-            Pending::Answer { until } | Pending::Pause { until } => Some(until),
-            Pending::Leadership | Pending::Outcome(_) => None,
+            PendingSync::Answer { until } | PendingSync::Pause { until } => Some(until),
+            PendingSync::Leadership | PendingSync::Outcome(_) => None,
         }
     }
 
@@ -49,14 +49,14 @@ impl MetadataFollower {
     fn event(&mut self, now: Moment) -> Option<SyncEvent> {
         let answer = self.answer.take();
         match &mut self.pending {
-            Pending::Leadership => Some(SyncEvent::Ready),
-            Pending::Pause { until } => (*until <= now).then_some(SyncEvent::Ready),
-            Pending::Answer { until } => match answer {
+            PendingSync::Leadership => Some(SyncEvent::Ready),
+            PendingSync::Pause { until } => (*until <= now).then_some(SyncEvent::Ready),
+            PendingSync::Answer { until } => match answer {
                 Some(Ok(newest)) => Some(SyncEvent::Watched(newest)),
                 Some(Err(why)) => Some(SyncEvent::Failed(why)),
                 None => (*until <= now).then(|| SyncEvent::Failed("no answer in time".to_owned())),
             },
-            Pending::Outcome(outcomes) => try_outcome(outcomes).map(|outcome| {
+            PendingSync::Outcome(outcomes) => try_outcome(outcomes).map(|outcome| {
                 outcome.map_or_else(|error| SyncEvent::Failed(error.to_string()), SyncEvent::Proposed)
             }),
         }
@@ -67,7 +67,7 @@ impl Broker {
     pub(super) fn follow_metadata(&mut self, context: &mut Context<'_>) {
         let Some(event) = self.metadata.event(context.now) else { return };
         if !self.reader.view.borrow().follows_metadata() {
-            self.metadata.pending = Pending::Leadership;
+            self.metadata.pending = PendingSync::Leadership;
             return;
         }
         self.metadata.asked += usize::from(matches!(event, SyncEvent::Failed(_)));
@@ -76,12 +76,12 @@ impl Broker {
             SyncStep::Watch { after, wait, timeout } => {
                 let asked = self.metadata.asked;
                 context.effects.push(Effect::WatchMetadata { asked, after, wait });
-                Pending::Answer { until: context.now.plus(timeout) }
+                PendingSync::Answer { until: context.now.plus(timeout) }
             }
             SyncStep::Propose { changes, timeout } => {
-                Pending::Outcome(self.propose(Command::ChangeMetadata(changes), timeout))
+                PendingSync::Outcome(self.propose(Command::ChangeMetadata(changes), timeout))
             }
-            SyncStep::Pause(time) => Pending::Pause { until: context.now.plus(time) },
+            SyncStep::Pause(time) => PendingSync::Pause { until: context.now.plus(time) },
         };
     }
 

@@ -1,4 +1,4 @@
-//! A single broker in the test process, with free ports and a temporary data folder.
+//! A single broker in the test process, with free ports and a temporary data directory.
 
 mod metrics;
 mod stalls;

@@ -72,7 +72,7 @@ pub(crate) struct Node {
     pub(crate) fs: MemFileSystem,
     pub(crate) broker: Option<Broker>,
     pub(crate) addresses: Option<BoundAddresses>,
-    /// The folder with its certificate for the internal port, and whether it has a token. Both apply at its next start.
+    /// The directory with its certificate for the internal port, and whether it has a token. Both apply at its next start.
     pub(crate) tls_dir: Option<tempfile::TempDir>,
     pub(crate) has_token: bool,
 }

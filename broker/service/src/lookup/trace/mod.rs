@@ -19,7 +19,7 @@ use crate::error::{Error, Reason, Result};
 
 /// Maximum number of bytes in one read of the log.
 const READ_BYTES: usize = 4 << 20;
-/// Maximum number of messages with the same id in an answer.
+/// Maximum number of messages with the same id in a response.
 const MAX_MESSAGES: usize = 32;
 
 pub(super) async fn trace(group: &GroupHandle, id: &str) -> Result<TraceMessageResponse> {

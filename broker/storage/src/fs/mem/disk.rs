@@ -64,7 +64,7 @@ enum Inode {
     Dir(DirNode),
 }
 
-/// A file that was moved to another folder and whose new name is not durable yet.
+/// A file that was moved to another directory and whose new name is not durable yet.
 #[derive(Debug, Clone)]
 struct UnsyncedMove {
     ino: Ino,
@@ -73,12 +73,12 @@ struct UnsyncedMove {
     to: Ino,
 }
 
-/// All files and folders. Files without a name stay while the process lives, because open handles may still use them.
+/// All files and directories. Files without a name stay while the process lives, because open handles may still use them.
 #[derive(Debug, Clone)]
 pub(super) struct MemDisk {
     nodes: BTreeMap<Ino, Inode>,
     next: Ino,
-    /// Files that were moved between folders. If a power failure takes the new name, the old one comes back.
+    /// Files that were moved between directories. If a power failure takes the new name, the old one comes back.
     moved: Vec<UnsyncedMove>,
 }
 

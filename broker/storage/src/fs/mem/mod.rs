@@ -35,7 +35,7 @@ pub enum Operation {
 #[derive(Debug, Clone)]
 struct InjectedFault {
     operation: Operation,
-    /// Matches any file or folder whose name contains this text.
+    /// Matches any file or directory whose name contains this text.
     name: String,
     /// Number of matching operations that succeed before the fault.
     after: u64,
@@ -58,7 +58,7 @@ struct Machine {
 /// Properties of the disk that outlast a crash.
 #[derive(Debug, Clone, Copy, Default)]
 struct DiskProperties {
-    /// An fsync of a folder reports success but does nothing.
+    /// An fsync of a directory reports success but does nothing.
     skips_folder_syncs: bool,
     /// The disk has no space for anything new.
     full: bool,
@@ -144,7 +144,7 @@ impl MemFileSystem {
         self.machine.lock().changes
     }
 
-    /// Lets one operation of this kind fail on a file or folder whose name contains `name`, after `after` such
+    /// Lets one operation of this kind fail on a file or directory whose name contains `name`, after `after` such
     /// operations have succeeded. A failed write leaves a part of its data, and a failed sync loses the data.
     pub fn fail(&self, operation: Operation, name: &str, after: u64, error: ErrorKind) {
         self.machine.lock().faults.push(InjectedFault { operation, name: name.to_owned(), after, error });
@@ -155,7 +155,7 @@ impl MemFileSystem {
         std::mem::take(&mut self.machine.lock().faults).len()
     }
 
-    /// From now on an fsync of a folder reports success but does nothing.
+    /// From now on an fsync of a directory reports success but does nothing.
     pub fn skip_folder_syncs(&self) {
         self.machine.lock().properties.skips_folder_syncs = true;
     }

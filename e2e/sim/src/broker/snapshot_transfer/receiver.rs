@@ -11,7 +11,7 @@ use crate::broker::Context;
 
 /// The step that the replica has not answered yet.
 #[derive(Debug)]
-enum Request {
+enum PendingTransferStep {
     Nothing,
     Begin(Receiver<Result<TransferId, TransferError>>),
     Step(Receiver<Result<(), TransferError>>),
@@ -27,7 +27,7 @@ pub(super) struct IncomingTransfer {
     /// Known once the replica has accepted the offer.
     id: Option<TransferId>,
     snapshot: Option<SnapshotReceiver>,
-    request: Request,
+    request: PendingTransferStep,
 }
 
 impl IncomingTransfer {
@@ -41,7 +41,14 @@ impl IncomingTransfer {
         let (reply, answer) = oneshot::channel();
         let _ = inputs.send(Input::SnapshotTransfer(TransferStep::Begin { offer, reply }));
         let times_out_at = now.plus(STREAM_TIMEOUT);
-        Self { number, from, times_out_at, id: None, snapshot: None, request: Request::Begin(answer) }
+        Self {
+            number,
+            from,
+            times_out_at,
+            id: None,
+            snapshot: None,
+            request: PendingTransferStep::Begin(answer),
+        }
     }
 
     /// Returns false if the stream ends here.
@@ -76,7 +83,7 @@ impl IncomingTransfer {
         match content {
             Content::Batches(batches) => {
                 let _ = inputs.send(Input::SnapshotTransfer(TransferStep::Batches { id, batches, reply }));
-                self.request = Request::Step(answer);
+                self.request = PendingTransferStep::Step(answer);
                 Ok(false)
             }
             Content::Snapshot(bytes) => {
@@ -88,7 +95,7 @@ impl IncomingTransfer {
                 let receiver = self.snapshot.take().ok_or("there is no snapshot")?;
                 let snapshot = Box::new(receiver.finish().map_err(|error| error.to_string())?);
                 let _ = inputs.send(Input::SnapshotTransfer(TransferStep::End { id, snapshot, reply }));
-                self.request = Request::End(answer);
+                self.request = PendingTransferStep::End(answer);
                 Ok(false)
             }
         }
@@ -97,20 +104,20 @@ impl IncomingTransfer {
     /// Forwards the replica's answer to the sender, if there is one. Returns false if the stream ends with it.
     pub(super) fn forward_answers(&mut self, context: &mut Context<'_>) -> bool {
         let (answer, ends) = match &mut self.request {
-            Request::Nothing => return true,
-            Request::Begin(answer) => {
+            PendingTransferStep::Nothing => return true,
+            PendingTransferStep::Begin(answer) => {
                 let begun = answer.try_recv().map(|begun| begun.map(|id| self.id = Some(id)));
                 (begun, false)
             }
-            Request::Step(answer) => (answer.try_recv(), false),
-            Request::End(answer) => (answer.try_recv(), true),
+            PendingTransferStep::Step(answer) => (answer.try_recv(), false),
+            PendingTransferStep::End(answer) => (answer.try_recv(), true),
         };
         let answer = match answer {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(TryRecvError::Empty) => return true,
             Err(TryRecvError::Closed) => Err("this replica has not joined yet, or has ended".to_owned()),
         };
-        self.request = Request::Nothing;
+        self.request = PendingTransferStep::Nothing;
         let continues = answer.is_ok() && !ends;
         put(self.from, self.number, Content::Answer(answer), context);
         continues
