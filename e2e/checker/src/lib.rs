@@ -15,6 +15,7 @@ mod report;
 mod timeline;
 pub mod timing;
 mod view;
+pub mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

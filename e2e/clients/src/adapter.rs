@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result, anyhow};
+pub(crate) use mainstay_checker::writer::merged;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -19,9 +20,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::client::Client;
-pub(crate) use self::types::{
-    Callback, Delivery, Failure, Message, Receipt, Settings, in_seconds, wall_time,
-};
+pub(crate) use self::types::{Callback, Delivery, Failure, Message, Receipt, Settings, in_seconds};
 
 /// Who waits for lines of the adapter, by request id.
 #[derive(Debug, Default)]
@@ -113,13 +112,4 @@ async fn dispatch(
         }
     }
     Ok(())
-}
-
-/// Joins two JSON objects, and leaves out the fields that are null.
-pub(crate) fn merged(mut into: Value, from: Value) -> Value {
-    if let (Value::Object(into), Value::Object(from)) = (&mut into, from) {
-        into.extend(from);
-        into.retain(|_, value| !value.is_null());
-    }
-    into
 }

@@ -143,7 +143,7 @@ impl fmt::Display for Failure {
 impl std::error::Error for Failure {}
 
 /// Milliseconds since 1970.
-pub(crate) fn wall_time() -> u64 {
+fn wall_time() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::Args;
 use futures::future::try_join_all;
+use mainstay_checker::writer::{checksum, id_in};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::sleep;
 
-use super::history::{Recorder, checksum, id_in, number_in};
+use super::history::{Recorder, number_in};
 use super::{Driver, PAUSE_AFTER_FAILURE, Part};
 use crate::adapter::{Callback, Client, Delivery, Settings, merged};
 use crate::libraries::can_change_visibility;
@@ -202,7 +203,7 @@ impl Consumer<'_> {
     fn record(&self, message: &Delivery, more: Value) -> Result<()> {
         self.idle_since.set(Instant::now());
         let content = json!({
-            "checksum": checksum(&message.body), "tag": message.tag, "corrupted": message.corrupted,
+            "checksum": checksum(message.body.as_bytes()), "tag": message.tag, "corrupted": message.corrupted,
             "message_group": message.message_group, "deliver_at": message.deliver_at,
         });
         self.history.write("message", merged(merged(identify(message), content), more))
@@ -212,7 +213,7 @@ impl Consumer<'_> {
 /// The fields that identify a delivery in the history.
 fn identify(message: &Delivery) -> Value {
     json!({
-        "id": id_in(&message.body), "message_id": message.message_id,
+        "id": id_in(message.body.as_bytes()), "message_id": message.message_id,
         "queue": message.queue, "offset": message.offset, "attempt": message.attempt,
     })
 }

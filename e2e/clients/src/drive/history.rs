@@ -1,39 +1,25 @@
-//! Writes the history of a client, in the format that `../README.md` describes.
+//! Records the calls of a library in the history of its client.
 //!
 //! A call is in the file before the adapter hears of it, and ends there after the adapter's response. So the recorded
 //! time of a call always contains the real one.
 
-use std::cell::Cell;
-use std::fs::File;
-use std::io::Write;
 use std::path::Path;
 
-use anyhow::{Context, Result};
-use mainstay_checker::Moment;
+use anyhow::Result;
+use mainstay_checker::writer::{Writer, id_in};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::Part;
-use crate::adapter::{Failure, merged, wall_time};
+use crate::adapter::{Failure, merged};
 
 #[derive(Debug)]
-pub(super) struct Recorder {
-    file: File,
-    client: String,
-    last_call: Cell<u64>,
-}
+pub(super) struct Recorder(Writer);
 
 impl Recorder {
     /// `role` has the further fields of the first line.
     pub(super) fn create(path: &Path, language: &str, part: &Part, role: Value) -> Result<Self> {
-        let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
-        let recorder = Self { file, client: part.name.clone(), last_call: Cell::new(0) };
-        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        recorder.write(
-            "start",
-            merged(role, json!({"boot": boot.trim(), "language": language, "topic": part.topic})),
-        )?;
-        Ok(recorder)
+        let role = merged(role, json!({"language": language, "topic": part.topic}));
+        Writer::create(path.to_owned(), &part.name, role).map(Self)
     }
 
     /// Makes a call of the library and records it. The outer error means that the client cannot continue.
@@ -54,7 +40,7 @@ impl Recorder {
         call: impl Future<Output = Result<T>>,
         describe: impl FnOnce(u64, &T) -> Result<Value>,
     ) -> Result<Result<T, Failure>> {
-        let number = self.invoke(op, fields)?;
+        let number = self.0.invoke(op, fields)?;
         let result = match call.await {
             Ok(value) => Ok(value),
             Err(error) => Err(error.downcast::<Failure>()?),
@@ -69,34 +55,16 @@ impl Recorder {
 
     /// Records a call that the library will make after a callback, without reporting the result.
     pub(super) fn unreported(&self, op: &str, fields: Value) -> Result<()> {
-        let (call, error) = (self.invoke(op, fields)?, "the library does not report the result");
+        let (call, error) = (self.0.invoke(op, fields)?, "the library does not report the result");
         self.write("complete", json!({"op": op, "call": call, "outcome": "unknown", "error": error}))
     }
 
-    fn invoke(&self, op: &str, fields: Value) -> Result<u64> {
-        let call = self.last_call.get() + 1;
-        self.last_call.set(call);
-        self.write("invoke", merged(fields, json!({"op": op, "call": call})))?;
-        Ok(call)
-    }
-
     pub(super) fn write(&self, event: &str, fields: Value) -> Result<()> {
-        let (ts, wall) = (Moment::now().0, wall_time());
-        let line = merged(fields, json!({"event": event, "ts": ts, "wall": wall, "client": self.client}));
-        (&self.file).write_all(format!("{line}\n").as_bytes()).context("write the history")
+        self.0.write(event, fields)
     }
-}
-
-pub(super) fn checksum(body: &str) -> String {
-    Sha256::digest(body).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// The id in a body from one of our producers: its first line.
-pub(super) fn id_in(body: &str) -> Option<&str> {
-    Some(body.split_once('\n')?.0)
 }
 
 /// The number of a message, with which its id ends.
 pub(super) fn number_in(body: &str) -> Option<u64> {
-    id_in(body)?.rsplit('-').next()?.parse().ok()
+    id_in(body.as_bytes())?.rsplit('-').next()?.parse().ok()
 }

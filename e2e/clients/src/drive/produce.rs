@@ -8,12 +8,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use futures::future::try_join_all;
+use mainstay_checker::writer::{checksum, id_in};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::history::{Recorder, checksum, id_in, number_in};
+use super::history::{Recorder, number_in};
 use super::{Driver, PAUSE_AFTER_FAILURE, Part};
 use crate::adapter::{Callback, Client, Message, Receipt, Settings, in_seconds, merged};
 use crate::worker::Counts;
@@ -119,7 +120,7 @@ impl Producer<'_> {
         let id = format!("{}-{number}", self.part.name);
         let message = self.message(session, &id, number);
         let fields = json!({
-            "session": session, "id": id, "checksum": checksum(&message.body), "tag": message.tag,
+            "session": session, "id": id, "checksum": checksum(message.body.as_bytes()), "tag": message.tag,
             "message_group": message.message_group, "deliver_at": message.deliver_at,
             "priority": message.priority, "transaction": message.transaction.then_some(true),
         });
@@ -153,7 +154,8 @@ impl Producer<'_> {
     async fn answer_checks(&self, mut checks: UnboundedReceiver<Callback>) -> Result<()> {
         while let Some(check) = checks.recv().await {
             let body = &check.message.body;
-            let (id, number) = id_in(body).zip(number_in(body)).context("a check names a foreign message")?;
+            let (id, number) =
+                id_in(body.as_bytes()).zip(number_in(body)).context("a check names a foreign message")?;
             let (commit, fields) = decision(id, number);
             self.history.unreported("decide", fields)?;
             self.counts.borrow_mut().asked += 1;

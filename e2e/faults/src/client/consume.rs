@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mainstay_checker::writer::Writer;
 use mainstay_checker::{Moment, Outcome};
 use mainstay_client::{ensure_ok, request};
 use mainstay_proto::rocketmq::{Broker, Message, MessageQueue};
@@ -12,7 +13,6 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::connect::{Brokers, Patience, outcome_of, within};
-use super::history::Writer;
 use super::produce::{Kind, Load, delivery_fields};
 use super::progress::Progress;
 use crate::broker::{CLIENT_PORT, ROUTE_HOST};
@@ -48,7 +48,7 @@ impl Consumer {
         let role = json!({"topic": load.topic, "group": group, "kind": "simple", "order": order});
         Ok(Self {
             brokers: Brokers::new(brokers, group, load.patience)?,
-            history: Writer::create(folder, group, role)?,
+            history: Writer::create(folder.join(format!("{group}.jsonl")), group, role)?,
             progress: Arc::clone(progress),
             topic: load.topic.clone(),
             group: group.to_owned(),

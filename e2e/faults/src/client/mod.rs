@@ -3,6 +3,5 @@
 
 pub(crate) mod connect;
 pub(crate) mod consume;
-pub(crate) mod history;
 pub(crate) mod produce;
 pub(crate) mod progress;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use bytes::Bytes;
+use mainstay_checker::writer::{Writer, checksum, id_in};
 use mainstay_checker::{Moment, Outcome};
 use mainstay_client::request;
 use mainstay_proto::rocketmq::{Message, SystemProperties};
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::connect::{Brokers, Patience, outcome_of, within};
-use super::history::{Writer, checksum};
 use super::progress::Progress;
 
 /// The pause after a failed send.
@@ -81,7 +81,7 @@ impl Producer {
     ) -> Result<Self> {
         Ok(Self {
             brokers: Brokers::new(brokers, "producer", load.patience)?,
-            history: Writer::create(folder, "producer", json!({"topic": load.topic}))?,
+            history: Writer::create(folder.join("producer.jsonl"), "producer", json!({"topic": load.topic}))?,
             progress: Arc::clone(progress),
             load: load.clone(),
             numbers: AtomicU64::new(0),
@@ -177,7 +177,7 @@ fn milliseconds(time: SystemTime) -> u64 {
 /// The id of a received message, and its fields for the history.
 pub(super) fn delivery_fields(message: &Message, invisible: Duration) -> (Option<String>, Value) {
     let system = message.system_properties.clone().unwrap_or_default();
-    let id = super::history::id_in(&message.body).map(str::to_owned);
+    let id = id_in(&message.body).map(str::to_owned);
     let fields = json!({
         "id": id,
         "checksum": checksum(&message.body),

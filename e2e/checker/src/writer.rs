@@ -1,4 +1,4 @@
-//! Writes the history of a client in the same format as the official clients (see `e2e/clients/README.md`). Each line
+//! Writes the history of a client in the format that `e2e/clients/README.md` describes. Each line
 //! is in the file before the client continues.
 
 use std::fs::File;
@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use mainstay_checker::{Moment, Outcome};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::{Moment, Outcome};
+
 /// The history of one client.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     path: PathBuf,
     file: Mutex<File>,
     client: String,
@@ -23,38 +24,37 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates the history file in `folder`. `role` has the topic, and for consumers the consumer group and its order.
-    pub(crate) fn create(folder: &Path, client: &str, role: Value) -> Result<Self> {
-        let path = folder.join(format!("{client}.jsonl"));
+    /// `role` has the fields of the first line: the topic, and for consumers the consumer group and its order.
+    pub fn create(path: PathBuf, client: &str, role: Value) -> Result<Self> {
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         let writer =
             Self { path, file: Mutex::new(file), client: client.to_owned(), calls: AtomicU64::new(1) };
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let common = json!({"boot": boot.trim(), "language": "rust", "version": env!("CARGO_PKG_VERSION")});
+        let common = json!({"boot": boot.trim(), "language": "rust"});
         writer.write("start", merged(common, role))?;
         Ok(writer)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn client(&self) -> &str {
+    pub fn client(&self) -> &str {
         &self.client
     }
 
     /// Writes that a call begins, and returns its number.
-    pub(crate) fn invoke(&self, op: &str, fields: Value) -> Result<u64> {
+    pub fn invoke(&self, op: &str, fields: Value) -> Result<u64> {
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
         self.write("invoke", merged(json!({"op": op, "call": call}), fields))?;
         Ok(call)
     }
 
-    pub(crate) fn message(&self, call: u64, fields: Value) -> Result<()> {
+    pub fn message(&self, call: u64, fields: Value) -> Result<()> {
         self.write("message", merged(json!({"call": call}), fields))
     }
 
-    pub(crate) fn complete(&self, op: &str, call: u64, outcome: &Outcome<()>, fields: Value) -> Result<()> {
+    pub fn complete(&self, op: &str, call: u64, outcome: &Outcome<()>, fields: Value) -> Result<()> {
         let (outcome, error) = match outcome {
             Outcome::Ok(()) => ("ok", None),
             Outcome::Failed(error) => ("fail", Some(error)),
@@ -64,11 +64,11 @@ impl Writer {
         self.write("complete", merged(common, fields))
     }
 
-    pub(crate) fn end(&self) -> Result<()> {
+    pub fn end(&self) -> Result<()> {
         self.write("end", json!({"reason": "signal"}))
     }
 
-    fn write(&self, event: &str, fields: Value) -> Result<()> {
+    pub fn write(&self, event: &str, fields: Value) -> Result<()> {
         // The time is taken under the lock, so that it never decreases from line to line.
         let mut file = self.file.lock();
         let ts = Moment::now().0;
@@ -81,7 +81,7 @@ impl Writer {
 }
 
 /// Joins two objects and removes fields that are null.
-fn merged(mut into: Value, from: Value) -> Value {
+pub fn merged(mut into: Value, from: Value) -> Value {
     if let (Value::Object(into), Value::Object(from)) = (&mut into, from) {
         into.extend(from);
         into.retain(|_, value| !value.is_null());
@@ -90,26 +90,27 @@ fn merged(mut into: Value, from: Value) -> Value {
 }
 
 /// The checksum of a whole body.
-pub(crate) fn checksum(body: &[u8]) -> String {
+pub fn checksum(body: &[u8]) -> String {
     Sha256::digest(body).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The message id in a body from one of our producers. It is the first line.
-pub(crate) fn id_in(body: &[u8]) -> Option<&str> {
+pub fn id_in(body: &[u8]) -> Option<&str> {
     let end = body.iter().take(256).position(|byte| *byte == b'\n')?;
     std::str::from_utf8(&body[..end]).ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use mainstay_checker::History;
+    use crate::History;
 
     use super::*;
 
     #[test]
     fn the_checker_can_read_the_history() {
-        let folder = tempfile::tempdir().unwrap();
-        let writer = Writer::create(folder.path(), "p", json!({"topic": "orders"})).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let writer =
+            Writer::create(directory.path().join("p.jsonl"), "p", json!({"topic": "orders"})).unwrap();
         let send = |id: &str| writer.invoke("send", json!({"id": id, "checksum": checksum(b"x")})).unwrap();
         let (one, two, _) = (send("1"), send("2"), send("3"));
         writer
