@@ -6,6 +6,7 @@ import logging
 import os
 import sys
 import threading
+import traceback
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import grpc
@@ -176,6 +177,8 @@ def main():
 
 try:
     main()
+except BaseException:
+    traceback.print_exc()
 finally:
     # A normal exit would wait for the library's threads.
     os._exit(0)

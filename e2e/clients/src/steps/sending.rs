@@ -96,8 +96,9 @@ pub(super) async fn recall(stage: &Stage<'_>) -> Result<()> {
     expect("the recalled message id", &producer.recall(&recalled).await?.message_id, &recalled.message_id)?;
     stage.collect(&consumer, ["kept"]).await?;
     // The status code depends on the case.
-    let is_rejected = producer.recall(&kept).await.is_err_and(|error| error.is::<Failure>());
-    ensure!(is_rejected, "the recall of a delivered message was not rejected");
+    let failure = producer.recall(&kept).await.err().map(|error| error.downcast::<Failure>()).transpose()?;
+    let is_rejected = failure.as_ref().and_then(Failure::code).is_some();
+    ensure!(is_rejected, "the recall of a delivered message was not rejected: {failure:?}");
     Ok(())
 }
 
@@ -151,8 +152,10 @@ pub(super) async fn check_back(stage: &Stage<'_>) -> Result<()> {
 pub(super) async fn access(stage: &Stage<'_>) -> Result<()> {
     let (consumer, producer) = (stage.consumer().await?, stage.producer().await?);
     producer.send(Message::new("allowed")).await?;
-    stage.collect(&consumer, ["allowed"]).await?;
     let user = || Settings { expects_rejection: true, ..stage.settings.clone() };
+    // This producer starts as the rejected ones do, so only their keys and topics explain the rejections.
+    stage.start(user()).await?.send(Message::new("allowed too")).await?;
+    stage.collect(&consumer, ["allowed", "allowed too"]).await?;
     for (what, settings) in [
         ("a wrong secret", Settings { secret_key: user().secret_key.map(|secret| secret + "x"), ..user() }),
         ("an unknown user", Settings { access_key: Some("nobody".to_owned()), ..user() }),

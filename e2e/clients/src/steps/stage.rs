@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use mainstay_proto::rocketmq::Code;
+use tokio::sync::RwLock;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use crate::adapter::{Adapter, Callback, Client, Delivery, Failure, Settings};
@@ -103,20 +104,30 @@ impl<'a> Stage<'a> {
             steps(&mut calls).await?;
         } else {
             let consumer = self.consumer().await?;
+            let acknowledging = RwLock::new(());
             let poll = async |_| -> Result<Infallible> {
                 loop {
                     for message in consumer.receive(1, MIN_INVISIBLE).await? {
                         let (call, verdict) = Callback::new(message.clone());
                         sender.send(call)?;
                         if verdict.await? {
+                            let _running = acknowledging.read().await;
                             consumer.ack(&message).await?;
                         }
                     }
                 }
             };
+            let finished = async {
+                steps(&mut calls).await?;
+                // The pollers get a turn to begin their last acknowledgements, which must succeed too.
+                tokio::task::yield_now().await;
+                drop(acknowledging.write().await);
+                anyhow::Ok(())
+            };
             tokio::select! {
-                ended = steps(&mut calls) => ended?,
+                biased;
                 Err(error) = try_join_all((0..POLLERS).map(&poll)) => return Err(error),
+                ended = finished => ended?,
             }
         }
         expect(
