@@ -148,7 +148,9 @@ async function respond(line) {
   try {
     await operations[request.op](objects.get(request.client), request, response);
   } catch (error) {
-    Object.assign(response, { error: `${error.name ?? 'Error'}: ${error.message ?? error}`, code: error.code });
+    // A failed recall has its status code only in the text.
+    const code = error.code ?? Number(/\(code: (\d+)\)$/.exec(error.message)?.[1]);
+    Object.assign(response, { error: `${error.name ?? 'Error'}: ${error.message ?? error}`, code });
   }
   write(response);
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use rocketmq::conf::{ClientOption, ProducerOption, SimpleConsumerOption};
@@ -55,10 +56,16 @@ fn seconds(value: &Value) -> Duration {
 
 fn main() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let _entered = runtime.enter();
     for line in std::io::stdin().lines() {
         let request: Value = serde_json::from_str(&line?)?;
         if request["op"] != "answer" {
-            let responding = runtime.spawn(respond(request));
+            // Each call takes its client here, in the order of the requests, so that a `close` cannot overtake it.
+            let mut responding = Box::pin(respond(request));
+            if responding.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
+                continue;
+            }
+            let responding = runtime.spawn(responding);
             // A panic of the library fails the test.
             runtime.spawn(async { responding.await.unwrap_or_else(|_| std::process::exit(1)) });
         } else if let Ok(verdict) = take(&request["callback"]).downcast::<mpsc::Sender<Option<bool>>>() {
