@@ -202,7 +202,7 @@ async fn show(admin: &mut Admin, group: &str, limit: u32) -> anyhow::Result<Vec<
 }
 
 async fn resend(admin: &mut Admin, group: String, limit: u64, format: Format) -> anyhow::Result<()> {
-    let request = ResendDeadLettersRequest { consumer_group: group, limit };
+    let request = ResendDeadLettersRequest { consumer_group: group, limit, ..Default::default() };
     let results = admin.resend_dead_letters(request).await.map_err(change_error)?.into_inner();
     let read = |result: ResendDeadLettersResponse| match result.content? {
         Content::Message(message) => Some(ControlFlow::Continue(ResentRow::from(message))),

@@ -206,8 +206,13 @@ pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) 
                 ResetArgument::Position(position) => (position.to_proto(), None),
                 ResetArgument::Time(ms) => (StartPosition::Unspecified.into(), Some(ms)),
             };
-            let request =
-                ResetConsumerGroupRequest { group: name.clone(), topic: topic.clone(), to, to_time_ms };
+            let request = ResetConsumerGroupRequest {
+                group: name.clone(),
+                topic: topic.clone(),
+                to,
+                to_time_ms,
+                to_offset: None,
+            };
             admin.reset_consumer_group(request).await.map_err(change_error)?;
             let sentence = format!("consumer group {name} reset in topic {topic}");
             print_done(format, &sentence, &serde_json::json!({ "reset": name, "topic": topic }))

@@ -130,7 +130,7 @@ pub(crate) async fn run(command: UserCommand, target: &Target, format: Format) -
             if secret.is_none() && rights.is_none() {
                 bail!("nothing to change: give a secret key or rights");
             }
-            let request = ChangeUserRequest { name, secret, rights };
+            let request = ChangeUserRequest { name, secret, rights, quota: None };
             let answer = target.admin().await?.change_user(request).await.map_err(change_error)?;
             let user = answer.into_inner().user.context("the broker answered without a user")?;
             let row = UserRow { secret_key: generated, ..UserRow::new(user) };
@@ -152,7 +152,7 @@ async fn create(
     generated: Option<String>,
     rights: Rights,
 ) -> anyhow::Result<()> {
-    let user = User { name, rights: Some(rights), revision: 0 };
+    let user = User { name, rights: Some(rights), revision: 0, quota: None };
     let request = CreateUserRequest { user: Some(user.clone()), secret: Some(secret) };
     let answer = target.admin().await?.create_user(request).await.map_err(change_error)?;
     let what = if answer.into_inner().created { "created" } else { "exists already" };

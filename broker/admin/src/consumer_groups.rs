@@ -1,18 +1,20 @@
-//! Consumer groups: create, list, describe, delete, reset.
+//! Consumer groups: create, list, describe, update, delete, reset, and skipping a message.
 
 use futures::TryFutureExt;
-use mainstay_messaging::DeleteGroup;
+use mainstay_messaging::classic::TopicQueue;
+use mainstay_messaging::{DeleteGroup, QueueId, QueueOffset, Skip};
 use mainstay_proto::control::{
     CreateConsumerGroupRequest, CreateConsumerGroupResponse, DeleteConsumerGroupRequest,
     DeleteConsumerGroupResponse, DescribeConsumerGroupRequest, DescribeConsumerGroupResponse,
-    ListConsumerGroupsRequest, ListConsumerGroupsResponse, ResetConsumerGroupRequest,
-    ResetConsumerGroupResponse,
+    ListConsumerGroupsRequest, ListConsumerGroupsResponse, QueuePlace, ResetConsumerGroupRequest,
+    ResetConsumerGroupResponse, SkipMessageRequest, SkipMessageResponse, UpdateConsumerGroupRequest,
+    UpdateConsumerGroupResponse,
 };
 use mainstay_record::GroupId;
 use mainstay_service::{RetryRule, wire};
 use tonic::{Request, Response, Status};
 
-use crate::leaders::{AdminCall, deadline, forward, status_of};
+use crate::leaders::{AdminCall, deadline, forward, known_group, status_of};
 use crate::{AdminService, Answer, dead_letters};
 
 pub(crate) async fn create(
@@ -30,6 +32,19 @@ pub(crate) async fn create(
         Ok(CreateConsumerGroupResponse { created })
     };
     call.run(GroupId::METADATA, RetryRule::Never, local, forward!(create_consumer_group)).await
+}
+
+pub(crate) async fn update(
+    admin: &AdminService,
+    request: Request<UpdateConsumerGroupRequest>,
+) -> Answer<UpdateConsumerGroupResponse> {
+    let call = AdminCall::new(admin, request);
+    let (update, updates) = (wire::group_update(&call.message).map_err(status_of)?, &call.service.updates);
+    if !call.is_forwarded() {
+        return updates.group(&update, deadline()).await.map(Response::new).map_err(status_of);
+    }
+    let local = || updates.group_on_leader(&update, deadline());
+    call.run(GroupId::METADATA, RetryRule::Never, local, forward!(update_consumer_group)).await
 }
 
 pub(crate) async fn delete(
@@ -91,6 +106,9 @@ pub(crate) async fn reset(
     request: Request<ResetConsumerGroupRequest>,
 ) -> Answer<ResetConsumerGroupResponse> {
     let call = AdminCall::new(admin, request);
+    if let Some(place) = call.message.to_offset {
+        return reset_offset(admin, &call, place).await;
+    }
     let reset = wire::reset_group(&call.message).map_err(status_of)?;
     let local = || async {
         if let Some(offsets) = call.service.resets.reset_topic(reset.clone(), deadline()).await? {
@@ -99,15 +117,55 @@ pub(crate) async fn reset(
         Ok(ResetConsumerGroupResponse {})
     };
     for group in call.groups() {
-        call.run(group, RetryRule::Never, local, forward!(reset_consumer_group)).await.map_err(|status| {
-            if call.is_forwarded() || group == GroupId::METADATA {
-                return status;
-            }
-            Status::new(
-                status.code(),
-                format!("reset in the broker groups before {group}; then: {}", status.message()),
-            )
-        })?;
+        let done = call.run(group, RetryRule::Never, local, forward!(reset_consumer_group)).await;
+        done.map_err(|status| call.partly("reset", group, status))?;
     }
     Ok(Response::new(ResetConsumerGroupResponse {}))
+}
+
+async fn reset_offset(
+    admin: &AdminService,
+    call: &AdminCall<'_, ResetConsumerGroupRequest>,
+    place: QueuePlace,
+) -> Answer<ResetConsumerGroupResponse> {
+    // An older leader would ignore the offset. Without the other fields, it rejects the request.
+    if call.message.to != 0 || call.message.to_time_ms.is_some() {
+        return Err(Status::invalid_argument("to_offset excludes to and to_time_ms"));
+    }
+    let (group, queue) =
+        (wire::group_name(&call.message.group).map_err(status_of)?, queue(&call.message.topic, place)?);
+    let local = || async {
+        let resetting =
+            call.service.resets.reset_offset(&group, &queue, QueueOffset(place.offset), deadline());
+        if let Some(offsets) = resetting.await? {
+            admin.clients.announce_reset(&group, &queue.topic, offsets).await;
+        }
+        Ok(ResetConsumerGroupResponse {})
+    };
+    call.run(known_group(call.service, place.group)?, RetryRule::Never, local, forward!(reset_consumer_group))
+        .await
+}
+
+pub(crate) async fn skip(
+    admin: &AdminService,
+    request: Request<SkipMessageRequest>,
+) -> Answer<SkipMessageResponse> {
+    let call = AdminCall::new(admin, request);
+    let place = call.message.place.ok_or_else(|| Status::invalid_argument("place is not given"))?;
+    let skip = Skip {
+        group: wire::group_name(&call.message.group).map_err(status_of)?,
+        queue: queue(&call.message.topic, place)?,
+        offset: QueueOffset(place.offset),
+    };
+    let local = || async {
+        if let Some(offsets) = call.service.resets.skip(&skip, deadline()).await? {
+            admin.clients.announce_reset(&skip.group, &skip.queue.topic, offsets).await;
+        }
+        Ok(SkipMessageResponse {})
+    };
+    call.run(known_group(call.service, place.group)?, RetryRule::Never, local, forward!(skip_message)).await
+}
+
+fn queue(topic: &str, place: QueuePlace) -> Result<TopicQueue, Status> {
+    Ok(TopicQueue { topic: wire::topic_name(topic).map_err(status_of)?, id: QueueId(place.queue) })
 }

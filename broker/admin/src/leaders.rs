@@ -46,6 +46,17 @@ impl<'a, M: Clone> AdminCall<'a, M> {
         }
     }
 
+    /// The failure in broker group `group` of a call that has `done` its work in the groups before.
+    pub(crate) fn partly(&self, done: &str, group: GroupId, status: Status) -> Status {
+        if self.is_forwarded() || group == GroupId::METADATA {
+            return status;
+        }
+        Status::new(
+            status.code(),
+            format!("{done} in the broker groups before {group}; then: {}", status.message()),
+        )
+    }
+
     /// Runs the call on the leader of `target`: with `local` if this broker leads, otherwise by passing the same
     /// request to `remote`.
     pub(crate) async fn run<R, Local, Remote>(

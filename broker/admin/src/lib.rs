@@ -73,9 +73,10 @@ impl AdminService {
         AdminServer::new(self).max_decoding_message_size(MAX_CALL_BYTES)
     }
 
-    /// Regularly deletes the automatically created consumer groups that nobody uses any more.
-    pub async fn delete_unused_groups(self) {
-        unused::run(&self).await;
+    /// Regularly deletes the automatically created consumer groups that nobody uses any more, and takes consumed
+    /// retired queues out of the routes.
+    pub async fn maintain_metadata(self) {
+        tokio::join!(unused::run(&self), self.service.broker_groups.clone().retire_queues());
     }
 }
 
@@ -98,6 +99,14 @@ impl Admin for AdminService {
 
     async fn delete_topic(&self, request: Request<DeleteTopicRequest>) -> Answer<DeleteTopicResponse> {
         topics::delete(self, request).await
+    }
+
+    async fn update_topic(&self, request: Request<UpdateTopicRequest>) -> Answer<UpdateTopicResponse> {
+        topics::update(self, request).await
+    }
+
+    async fn purge_topic(&self, request: Request<PurgeTopicRequest>) -> Answer<PurgeTopicResponse> {
+        topics::purge(self, request).await
     }
 
     async fn create_consumer_group(
@@ -133,6 +142,17 @@ impl Admin for AdminService {
         request: Request<ResetConsumerGroupRequest>,
     ) -> Answer<ResetConsumerGroupResponse> {
         consumer_groups::reset(self, request).await
+    }
+
+    async fn update_consumer_group(
+        &self,
+        request: Request<UpdateConsumerGroupRequest>,
+    ) -> Answer<UpdateConsumerGroupResponse> {
+        consumer_groups::update(self, request).await
+    }
+
+    async fn skip_message(&self, request: Request<SkipMessageRequest>) -> Answer<SkipMessageResponse> {
+        consumer_groups::skip(self, request).await
     }
 
     async fn create_user(&self, request: Request<CreateUserRequest>) -> Answer<CreateUserResponse> {
@@ -230,6 +250,10 @@ impl Admin for AdminService {
         request: Request<AbandonMemberChangeRequest>,
     ) -> Answer<OrderResponse> {
         members::abandon(self, request).await
+    }
+
+    async fn report_metadata(&self, _: Request<ReportMetadataRequest>) -> Answer<ReportMetadataResponse> {
+        self.service.broker_groups.own_report().await.map(Response::new).map_err(status_of)
     }
 
     async fn watch_metadata(&self, request: Request<WatchMetadataRequest>) -> Answer<WatchMetadataResponse> {

@@ -31,7 +31,7 @@ pub(crate) async fn all(
     admin: &AdminService,
     request: Request<ResendDeadLettersRequest>,
 ) -> Answer<ResendStream> {
-    let ResendDeadLettersRequest { consumer_group, limit } = request.into_inner();
+    let ResendDeadLettersRequest { consumer_group, limit, .. } = request.into_inner();
     let group = wire::group_name(&consumer_group).map_err(status_of)?;
     let listed = dead_letters::list(admin, Request::new(ListDeadLettersRequest { consumer_group })).await?;
     let queues = listed.into_inner().groups;

@@ -1,9 +1,10 @@
-//! Topics: create, list, describe, delete.
+//! Topics: create, list, describe, update, purge, delete.
 
 use futures::TryFutureExt;
 use mainstay_proto::control::{
     CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, DescribeTopicRequest,
-    DescribeTopicResponse, ListTopicsRequest, ListTopicsResponse,
+    DescribeTopicResponse, ListTopicsRequest, ListTopicsResponse, PurgeTopicRequest, PurgeTopicResponse,
+    UpdateTopicRequest, UpdateTopicResponse,
 };
 use mainstay_record::GroupId;
 use mainstay_service::{RetryRule, wire};
@@ -26,6 +27,36 @@ pub(crate) async fn create(
             .map_ok(|created| CreateTopicResponse { created })
     };
     call.run(GroupId::METADATA, RetryRule::Never, local, forward!(create_topic)).await
+}
+
+pub(crate) async fn update(
+    admin: &AdminService,
+    request: Request<UpdateTopicRequest>,
+) -> Answer<UpdateTopicResponse> {
+    let call = AdminCall::new(admin, request);
+    let (update, updates) = (wire::topic_update(&call.message).map_err(status_of)?, &call.service.updates);
+    if !call.is_forwarded() {
+        return updates.topic(&update, deadline()).await.map(Response::new).map_err(status_of);
+    }
+    let local = || updates.topic_on_leader(&update, deadline());
+    call.run(GroupId::METADATA, RetryRule::Never, local, forward!(update_topic)).await
+}
+
+pub(crate) async fn purge(
+    admin: &AdminService,
+    request: Request<PurgeTopicRequest>,
+) -> Answer<PurgeTopicResponse> {
+    let call = AdminCall::new(admin, request);
+    let name = wire::topic_name(&call.message.name).map_err(status_of)?;
+    let local = || {
+        call.service.resets.purge(name.clone(), deadline()).map_ok(|messages| PurgeTopicResponse { messages })
+    };
+    let mut joined = PurgeTopicResponse::default();
+    for group in call.groups() {
+        let purged = call.run(group, RetryRule::Never, local, forward!(purge_topic)).await;
+        joined.messages += purged.map_err(|status| call.partly("purged", group, status))?.get_ref().messages;
+    }
+    Ok(Response::new(joined))
 }
 
 pub(crate) async fn delete(

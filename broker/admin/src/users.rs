@@ -28,6 +28,7 @@ pub(crate) async fn create(
             .map_err(status_of)?,
         rights: wire::rights(user.rights.as_ref().ok_or_else(|| missing("user.rights are not given"))?)
             .map_err(status_of)?,
+        quota: user.quota.as_ref().map(wire::user_quota).unwrap_or_default(),
     };
     let local = || {
         definitions.create_user(create.clone(), deadline()).map_ok(|created| CreateUserResponse { created })
@@ -65,6 +66,7 @@ pub(crate) async fn change(
         name: call.service.definitions.changeable_user(&call.message.name).map_err(status_of)?,
         secret: call.message.secret.as_ref().map(wire::secret).transpose().map_err(status_of)?,
         rights: call.message.rights.as_ref().map(wire::rights).transpose().map_err(status_of)?,
+        quota: call.message.quota.as_ref().map(wire::user_quota),
     };
     let local = || async {
         call.service.definitions.change_user(change.clone(), deadline()).await?;

@@ -57,7 +57,7 @@ pub(crate) async fn assignment(api: &ClassicApi, request: &Request) -> Handled {
 fn all_queues(api: &ClassicApi, topic: &Topic, mode: RequestMode) -> Vec<MessageQueue> {
     let (config, mut queues) = (&api.service.config, Vec::new());
     for group in api.service.cluster.addresses().routed() {
-        let count = topic.queues_in(group.id, config.initial_groups()).cast_signed();
+        let count = topic.readable_queues_in(group.id, config.initial_groups()).cast_signed();
         let ids = if mode == RequestMode::Pop && count > 0 { ANY_QUEUE..0 } else { 0..count };
         queues.extend(ids.map(|queue_id| MessageQueue {
             broker_name: broker_name(config, group.id),

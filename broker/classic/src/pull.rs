@@ -46,18 +46,22 @@ pub(crate) async fn pull(api: &ClassicApi, request: &Request) -> Handled {
         if let Some((code, next)) = moved {
             return Ok(pull_response(code, &Pulled { next, ..pulled }).into());
         }
-        if from != pulled.range.end || flags & MAY_BE_HELD == 0 || Instant::now() >= request.hold_end() {
+        if (from != pulled.range.end && !pulled.is_held)
+            || flags & MAY_BE_HELD == 0
+            || Instant::now() >= request.hold_end()
+        {
             break pulled;
         }
         if api.service.stop.is_cancelled() {
             return Err(Failure::NotLeader);
         }
-        api.service.offsets.wait_for_messages(&queue, from, request.hold_end()).await;
+        api.service.offsets.wait_for_messages(&queue, &pulled, request.hold_end()).await;
     };
     let code = match from {
         _ if !pulled.messages.is_empty() => {
             return Box::pin(deliver(api, request, &pull, pulled)).await;
         }
+        _ if pulled.is_held => response::PULL_NOT_FOUND,
         from if pulled.range.contains(&from) => response::PULL_RETRY_IMMEDIATELY,
         from if from == pulled.range.end => response::PULL_NOT_FOUND,
         _ => response::PULL_OFFSET_MOVED,

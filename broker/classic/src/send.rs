@@ -117,6 +117,7 @@ pub(crate) async fn send(api: &ClassicApi, request: &Request) -> Handled {
     let chosen =
         u32::try_from(fields.required::<i32>(names.queue)?).unwrap_or_else(|_| publisher.next_queue(&topic));
     let queue = names::queue_id(api, &topic, if topic.name.is_derived() { 0 } else { chosen })?;
+    let queue = api.service.topology.writable_queue(&topic, queue);
     let limits =
         if topic.name.is_derived() { &MessageLimits::CLASSIC_RETRY } else { &MessageLimits::CLASSIC };
     let sent = sent_messages(request)?;

@@ -30,7 +30,7 @@ pub(crate) async fn send_back(api: &ClassicApi, request: &Request) -> Handled {
         delay_level: fields.required("delayLevel")?,
         max_reconsume_times: max_retries(fields.optional("maxReconsumeTimes")?, &group),
     };
-    let copy = retry.copy(stored.publish, &group.name, api.service.publisher.time_of_day());
+    let copy = retry.copy(stored.publish, &group.name, &group.retry, api.service.publisher.time_of_day());
     api.service.publisher.store_again(copy, request.deadline()).await?;
     Ok(ok().into())
 }
@@ -95,5 +95,5 @@ impl OwnRetries {
 }
 
 fn max_retries(requested: Option<i32>, group: &ConsumerGroup) -> u32 {
-    requested.and_then(|max| u32::try_from(max).ok()).unwrap_or(group.max_attempts.saturating_sub(1))
+    group.classic_retries(requested.and_then(|max| u32::try_from(max).ok()))
 }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use futures::{Stream, TryFutureExt};
-use mainstay_messaging::classic::{QueuedMessage, TopicQueue};
+use mainstay_messaging::classic::{Pulled, QueuedMessage, TopicQueue};
 use mainstay_messaging::{GroupName, QueueOffset};
 use mainstay_node::memory::AnswerReservation;
 use mainstay_proto::rocketmq::pull_message_response::Content;
@@ -53,7 +53,7 @@ struct PullCall<'a> {
 struct Scanned {
     messages: Vec<Message>,
     /// Offset of the next scan.
-    next: QueueOffset,
+    pulled: Pulled,
     /// Bytes of `messages`.
     bytes: usize,
     reservation: Option<AnswerReservation>,
@@ -123,11 +123,12 @@ impl PullCall<'_> {
                 max: batch_size(usize::try_from(self.request.batch_size).unwrap_or(0)),
             };
             let scanned = self.scan(&request).await;
-            let next = scanned.as_ref().ok().map(|scanned| scanned.next);
+            let next = scanned.as_ref().ok().map(|scanned| scanned.pulled.next);
             if let Some(earlier) = offsets.judge_scan(&reader, &request, next).await? {
                 return Ok(no_message(earlier));
             }
-            let Scanned { messages, next, bytes, reservation } = scanned?;
+            let Scanned { messages, pulled, bytes, reservation } = scanned?;
+            let next = pulled.next;
             if !messages.is_empty() {
                 return Ok(SizedStream { bytes, stream: stream(ok(), messages, next, reservation) });
             }
@@ -140,7 +141,7 @@ impl PullCall<'_> {
                     tokio::time::sleep_until(self.poll_end.min(Instant::now() + FILTERED_SCAN_PAUSE).into())
                         .await;
                 }
-                offsets.wait_for_messages(&self.queue, from, self.poll_end).await;
+                offsets.wait_for_messages(&self.queue, &pulled, self.poll_end).await;
             }
         }
     }
@@ -150,7 +151,7 @@ impl PullCall<'_> {
         let service = &self.api.service;
         let mut pulled = service.offsets.scan(request).await?;
         let Some(&first) = pulled.messages.first() else {
-            return Ok(Scanned { messages: Vec::new(), next: pulled.next, bytes: 0, reservation: None });
+            return Ok(Scanned { messages: Vec::new(), pulled, bytes: 0, reservation: None });
         };
         let reading = LoadOptions {
             connection: self.caller.connection.as_ref(),
@@ -173,7 +174,7 @@ impl PullCall<'_> {
         })?;
         let bytes = messages.iter().map(Message::encoded_len).sum();
         reservation.shrink(COPIES_PER_MESSAGE * bytes);
-        Ok(Scanned { messages, next: pulled.next, bytes, reservation: Some(reservation) })
+        Ok(Scanned { messages, pulled, bytes, reservation: Some(reservation) })
     }
 }
 

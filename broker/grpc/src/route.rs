@@ -195,6 +195,9 @@ mod tests {
             kind,
             queues: QueueCount::new(queues).unwrap(),
             revision: Revision(1),
+            history: None,
+            owner: None,
+            settings: Default::default(),
         }
     }
 

@@ -39,8 +39,8 @@ impl State {
             Command::Classic(group, change) => self.change_classic_group(record, now, group, change),
             Command::Recall(recall) => self.recall(recall),
             Command::ReleaseDue(release) => Ok(self.release_due(record, now, release)),
-            Command::SyncMetadata(sync) => self.sync_metadata(&sync.metadata),
-            Command::ChangeMetadata(changes) => self.change_metadata(changes),
+            Command::SyncMetadata(sync) => self.sync_metadata(record, &sync.metadata),
+            Command::ChangeMetadata(changes) => self.change_metadata(record, changes),
             Command::RaiseVersion(raise) => {
                 self.add_seam(record, now);
                 self.raise_version(*raise)
@@ -54,6 +54,12 @@ impl State {
             }
             Command::TrimConsumed(trim) => Ok(self.trim_consumed(trim.through)),
             Command::CopyForward(copy) => Ok(self.copy_forward(record, copy)),
+            Command::UpdateTopic(update) => self.update_topic(record, update),
+            Command::UpdateGroup(update) => self.update_group(update),
+            Command::SetReadable(set) => self.set_readable(record, *set),
+            Command::TrimTopic(trim) => Ok(self.trim_topic(*trim)),
+            Command::PurgeTopic(purge) => self.purge_topic(&purge.name),
+            Command::Skip(skip) => self.skip(skip),
         };
         outcome.unwrap_or_else(Outcome::Refused)
     }

@@ -2,19 +2,21 @@
 
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 
+use crate::changes::{PurgeTopic, SetReadable, Skip, TrimTopic, UpdateGroup, UpdateTopic};
 use crate::classic::GroupChange;
 use crate::consumers::filter_results::FilterResults;
-use crate::consumers::group::{DeliveryOrder, StartPosition};
+use crate::consumers::group::{DeliveryOrder, GroupSettings, StartPosition};
 use crate::consumers::retry::RetryPolicy;
 use crate::features::FeatureLevel;
 use crate::message::Publish;
 use crate::metadata::{Metadata, MetadataChanges};
-use crate::topics::{QueueCount, TopicKind};
+use crate::quota::UserQuota;
+use crate::topics::{QueueCount, TopicKind, TopicSettings};
 use crate::types::names::{GroupName, TopicName};
 use crate::types::pending_id::{RecallHandle, TransactionId};
 use crate::types::receipt_handle::ReceiptHandle;
 use crate::types::{QueueId, QueueOffset, Revision};
-use crate::users::{ChangeUser, CreateUser, DeleteUser};
+use crate::users::{ChangeUser, CreateUser, DeleteUser, UserName};
 
 /// The command of one log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +63,15 @@ pub enum Command {
     /// Returns a message that was not sent to its consumer, so the delivery does not count as an attempt.
     GiveBack(ChangeInvisible),
     Classic(GroupName, GroupChange),
+    /// Metadata group only.
+    UpdateTopic(UpdateTopic),
+    /// Metadata group only.
+    UpdateGroup(UpdateGroup),
+    /// Metadata group only.
+    SetReadable(SetReadable),
+    TrimTopic(TrimTopic),
+    PurgeTopic(PurgeTopic),
+    Skip(Skip),
 }
 
 impl Command {
@@ -70,6 +81,25 @@ impl Command {
             self,
             Self::Resend(_) | Self::Classic(_, GroupChange::Resume { .. } | GroupChange::GiveUp { .. })
         )
+    }
+
+    /// Whether only replicas at [`FeatureLevel::CHANGES`] can apply this command.
+    pub fn needs_changes(&self) -> bool {
+        match self {
+            Self::UpdateTopic(_)
+            | Self::UpdateGroup(_)
+            | Self::SetReadable(_)
+            | Self::TrimTopic(_)
+            | Self::PurgeTopic(_)
+            | Self::Skip(_) => true,
+            Self::CreateTopic(create) => create.needs_changes(),
+            Self::CreateGroup(create) | Self::AutoCreateGroup(create) => create.needs_changes(),
+            Self::CreateUser(create) => create.quota != UserQuota::default(),
+            Self::ChangeUser(change) => change.quota.is_some(),
+            Self::SyncMetadata(SyncMetadata { metadata })
+            | Self::ChangeMetadata(MetadataChanges { new: metadata, .. }) => metadata.needs_changes(),
+            _ => false,
+        }
     }
 
     /// Replaces a command that replicas at this level do not support by the most similar one that they do.
@@ -93,6 +123,20 @@ pub struct CreateTopic {
     pub name: TopicName,
     pub kind: TopicKind,
     pub queues: QueueCount,
+    pub settings: TopicSettings,
+    /// The user whose quota counts the topic.
+    pub owner: Option<UserName>,
+}
+
+impl CreateTopic {
+    /// With default settings.
+    pub fn new(name: TopicName, kind: TopicKind, queues: QueueCount) -> Self {
+        Self { name, kind, queues, settings: TopicSettings::default(), owner: None }
+    }
+
+    pub(crate) fn needs_changes(&self) -> bool {
+        self.owner.is_some() || self.settings != TopicSettings::default()
+    }
 }
 
 /// Deletes a topic with its messages and the progress of all consumer groups.
@@ -110,6 +154,15 @@ pub struct CreateGroup {
     /// Deliveries of a message before it moves to the dead-letter queue.
     pub max_attempts: u32,
     pub retry: RetryPolicy,
+    pub settings: GroupSettings,
+    /// The user whose quota counts the group.
+    pub owner: Option<UserName>,
+}
+
+impl CreateGroup {
+    pub(crate) fn needs_changes(&self) -> bool {
+        self.owner.is_some() || self.settings != GroupSettings::default()
+    }
 }
 
 /// Deletes a consumer group with its progress and its dead-letter queue.
@@ -354,7 +407,7 @@ pub enum MessageLocation {
 }
 
 /// Deletes the oldest messages of every queue. They count as consumed by all consumer groups. Has no effect if they
-/// were deleted before.
+/// were deleted before. [`Command::Trim`] leaves out the topics with a retention time of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trim {
     /// The last log batch whose messages are deleted. A message belongs to the batch that added it to its queue.

@@ -23,8 +23,17 @@ impl FeatureLevel {
     /// Delayed messages are due by the time of day.
     /// Offsets from before the deletion of a topic, a lost end of the log or a reset skip nothing.
     pub const EDGES: Self = Self(3);
+    /// Topics and consumer groups change in place, and have more settings. Users have quotas.
+    /// Adds purging a topic and skipping a message.
+    pub const CHANGES: Self = Self(4);
     /// All rules that this version supports.
-    pub const LATEST: Self = Self::EDGES;
+    pub const LATEST: Self = Self::CHANGES;
+
+    /// A topic or consumer group with the same name and revision is the same one, whatever its settings are. The state
+    /// knows the size of each topic.
+    pub(crate) const fn changes_in_place(self) -> bool {
+        self.0 >= 4
+    }
 
     /// Replicas can read the fingerprint of a message.
     pub const fn knows_fingerprints(self) -> bool {

@@ -9,15 +9,16 @@
 //! The files form layers. A file imports from its own layer and from earlier ones, and only a module and its children
 //! import each other. The directory of a subject can have files in several layers.
 //!
-//! 1. Values: `types`, `features`, `topics`, `users`, `message`, `metadata`, `classic`, a consumer group's settings
+//! 1. Values: `types`, `features`, `topics`, `quota`, `users`, `message`, `metadata`, `classic`, a consumer group's settings
 //!    and filter results, and the helpers `tables` and `codec::fields`.
-//! 2. What the log says: `command`, `outcome`, and the rest of `codec`.
+//! 2. What the log says: `command`, `changes`, `outcome`, and the rest of `codec`.
 //! 3. The parts of the state, which never name [`State`]: indexes, cursors, waiting messages, the history of offsets.
 //! 4. `state`, which holds the parts.
 //! 5. The rules and queries: files that add methods to `State`, such as `queues::publish`. `apply` chooses the rule.
 //! 6. `snapshot` and `trace`, which no rule uses.
 
 mod apply;
+mod changes;
 pub mod classic;
 mod clock;
 mod codec;
@@ -31,6 +32,7 @@ mod offsets;
 mod outcome;
 mod query;
 mod queues;
+mod quota;
 mod retention;
 mod scheduled;
 mod snapshot;
@@ -43,6 +45,7 @@ mod types;
 mod users;
 mod window;
 
+pub use changes::{PurgeTopic, SetReadable, Skip, TrimTopic, UpdateGroup, UpdateTopic};
 pub use clock::{ClockStep, LogClock};
 pub use codec::{DecodeError, MessageRecord};
 pub use command::{
@@ -52,7 +55,9 @@ pub use command::{
     SetOffset, SyncMetadata, Trim,
 };
 pub use consumers::filter_results::FilterResults;
-pub use consumers::group::{ConsumerGroup, DeliveryOrder, MAX_UNACKED, RESEND_GROUP, StartPosition};
+pub use consumers::group::{
+    ConsumerGroup, DeliveryOrder, GroupSettings, MAX_UNACKED, RESEND_GROUP, StartPosition,
+};
 pub use consumers::lag::{Lag, Subscriber};
 pub use consumers::retry::{
     DEFAULT_MAX_ATTEMPTS, MAX_RETRY_DELAY_MS, MAX_RETRY_DELAYS, RetryPolicy, RetryPolicyError,
@@ -60,6 +65,7 @@ pub use consumers::retry::{
 pub use consumers::subscription::Candidate;
 pub use features::FeatureLevel;
 pub use message::{Encoding, Fingerprint, MessageKind, Publish};
+pub use metadata::retired::RetiredQueues;
 pub use metadata::{Metadata, MetadataChanges};
 pub use offsets::readers::{OffsetBounds, Readers, Verdict};
 pub use outcome::{
@@ -69,13 +75,16 @@ pub use outcome::{
 pub use query::{Candidates, QueueProgress};
 pub use queues::deduplication::DEDUPLICATION_WINDOW_MS;
 pub use queues::tags::{MAX_TAG_BYTES, MAX_TAGS};
+pub use quota::{RateLimits, UserQuota};
 pub use retention::copy_forward::KeptMessage;
 pub use retention::{RetainedSegment, RetentionPolicy, trim_point};
 pub use scheduled::half_messages::{FIRST_CHECK_MS, MAX_CHECKS, MAX_HALF_AGE_MS};
 pub use scheduled::transactions::HalfMessage;
 pub use snapshot::{FrozenState, Restore, RestoreError, SnapshotParts};
 pub use state::State;
-pub use topics::{MAX_QUEUES, QueueCount, QueueCountError, Topic, TopicKind};
+pub use topics::{
+    MAX_QUEUES, QueueCount, QueueCountError, QueueHistory, Topic, TopicKind, TopicPermission, TopicSettings,
+};
 pub use trace::status::{DeliveryStatus, MessageStatus, PendingReason, QueueEntry};
 pub use trace::{
     DuplicateDetector, EventKind, MessageEvent, MessageTrace, PublishResult, RefusalReason, RequestKind,

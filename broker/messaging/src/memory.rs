@@ -59,11 +59,12 @@ impl State {
 fn topic_bytes(topic: &TopicState) -> usize {
     let queues: usize = topic.queues.iter().map(QueueIndex::memory).sum();
     let subscriptions: usize = topic.subscriptions.values().map(subscription_bytes).sum();
-    DEFINITION_BYTES + topic.tags.memory() + queues + subscriptions
+    DEFINITION_BYTES + topic.tags.memory() + topic.sizes.memory() + queues + subscriptions
 }
 
 fn subscription_bytes(subscription: &Subscription) -> usize {
     let cursors = subscription.cursors();
     let in_flight: usize = cursors.iter().map(|cursor| cursor.unacked() + cursor.locked_group_count()).sum();
+    let in_flight = in_flight + subscription.skipped().len();
     cursors.len() * CURSOR_BYTES + in_flight * IN_FLIGHT_BYTES + subscription.attempts().len() * ATTEMPT_BYTES
 }

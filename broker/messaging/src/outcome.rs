@@ -5,7 +5,8 @@ use mainstay_record::{RecordId, Timestamp};
 use crate::classic::TopicQueue;
 use crate::command::{Command, Decision};
 use crate::consumers::group::{ConsumerGroup, MAX_UNACKED, RESEND_GROUP};
-use crate::topics::{Topic, TopicKind};
+use crate::consumers::subscription::MAX_SKIPPED;
+use crate::topics::{Topic, TopicKind, TopicPermission};
 use crate::types::names::{GroupName, TopicName};
 use crate::types::pending_id::{PendingId, RecallHandle, TransactionId};
 use crate::types::receipt_handle::ReceiptHandle;
@@ -26,6 +27,11 @@ pub enum Outcome {
     },
     GroupDeleted,
     GroupReset,
+    /// `changed` is false if the topic or consumer group was like that already.
+    Updated {
+        changed: bool,
+    },
+    Skipped,
     /// `created` is false if an equal user existed.
     UserCreated {
         created: bool,
@@ -209,20 +215,21 @@ pub enum Refusal {
     UnknownGroup(String),
     #[error("user '{0}' does not exist")]
     UnknownUser(UserName),
-    #[error("user '{0}' exists with another secret or other rights")]
+    #[error("user '{0}' exists with another secret, other rights or another quota")]
     UserExistsDifferently(UserName),
     #[error("topic '{topic}' has no queue {}, only {queues} queues in this broker group", .queue.0)]
     UnknownQueue { topic: TopicName, queue: QueueId, queues: u32 },
     #[error(
-        "topic '{}' exists with type {} and {} queues",
-        .existing.name, .existing.kind.as_str(), .existing.queues.get()
+        "topic '{}' exists with type {} and {} queues{}",
+        .existing.name, .existing.kind.as_str(), .existing.queues.get(), own_settings(&.existing.settings)
     )]
-    TopicExistsDifferently { existing: Topic },
+    TopicExistsDifferently { existing: Box<Topic> },
     #[error(
-        "consumer group '{}' exists with start {}, order {}, max attempts {} and {}",
-        .existing.name, .existing.start, .existing.order, .existing.max_attempts, .existing.retry
+        "consumer group '{}' exists with start {}, order {}, max attempts {} and {}{}",
+        .existing.name, .existing.start, .existing.order, .existing.max_attempts, .existing.retry,
+        own_settings(&.existing.settings)
     )]
-    GroupExistsDifferently { existing: ConsumerGroup },
+    GroupExistsDifferently { existing: Box<ConsumerGroup> },
     #[error("consumer group '{group}' has {messages} unconsumed messages in its dead-letter queue")]
     DeadLetters { group: GroupName, messages: u64 },
     #[error("topic '{topic}' has type {} and does not accept {} messages", .expected.as_str(), .found.as_str())]
@@ -235,13 +242,45 @@ pub enum Refusal {
     TooManyMembers(GroupName),
     #[error("consumer group '{0}' is in use by classic consumers: stop them first, or use another group")]
     ClassicConsumers(GroupName),
+    #[error("topic '{0}' is read-only")]
+    ReadOnly(TopicName),
+    #[error("topic '{0}' is write-only")]
+    WriteOnly(TopicName),
+    #[error(
+        "topic '{topic}' has type {}, and type {} would reject the messages of its producers: a type can only become \
+         wider, and MIXED takes all messages but those with a priority", .from.as_str(), .to.as_str()
+    )]
+    NarrowerKind { topic: TopicName, from: TopicKind, to: TopicKind },
+    #[error("topic '{topic}' needs at least {min} queues, one in each broker group that has some")]
+    TooFewQueues { topic: TopicName, min: u32 },
+    #[error("topic '{0}' belongs to a consumer group: only its retention time can change")]
+    DerivedSettings(TopicName),
+    #[error("consumer group '{RESEND_GROUP}' belongs to the broker and cannot change")]
+    BrokersOwnGroup,
+    #[error("user '{user}' is at its quota of {max} {kind}")]
+    OverQuota { user: UserName, kind: &'static str, max: u32 },
+    #[error("the queue has no message at offset {}", .0.0)]
+    NoSuchMessage(QueueOffset),
+    #[error("the consumer group has already consumed the message at offset {}", .0.0)]
+    AlreadySettled(QueueOffset),
+    #[error("{MAX_SKIPPED} messages of this topic are skipped ahead of the consumer group: reset it instead")]
+    TooManySkipped,
     #[error("metadata can only be changed in the metadata group")]
     NotMetadataGroup,
     #[error("the metadata group does not take metadata from other groups")]
     IsMetadataGroup,
 }
 
+fn own_settings<S: Default + PartialEq>(settings: &S) -> &'static str {
+    if *settings == S::default() { "" } else { ", and with further settings" }
+}
+
 impl Refusal {
+    /// Refuses a consumer if the topic is write-only.
+    pub fn of_reading(topic: &Topic) -> Option<Self> {
+        (topic.settings.permission == TopicPermission::WriteOnly).then(|| Self::WriteOnly(topic.name.clone()))
+    }
+
     /// Refuses a message of type `found` if the topic does not accept it.
     pub fn of_kind(topic: &TopicName, expected: TopicKind, found: TopicKind) -> Option<Self> {
         if !expected.accepts(found) {
@@ -308,6 +347,11 @@ impl Outcome {
             (Self::Changed(Ok(_)), Command::ChangeInvisible(change) | Command::GiveBack(change)) => {
                 [Some(Wake::Subscription(&change.group, &change.topic)), None]
             }
+            (Self::Skipped, Command::Skip(skip)) => {
+                [Some(Wake::Subscription(&skip.group, &skip.queue.topic)), None]
+            }
+            (Self::Updated { .. }, Command::UpdateTopic(update)) => [Some(Wake::Topic(&update.name)), None],
+            (Self::Updated { .. }, Command::UpdateGroup(update)) => [Some(Wake::Group(&update.name)), None],
             // Trimmed messages are no longer in flight, so a queue that was at its limit may deliver new ones.
             (Self::Synced { applied: true } | Self::Trimmed { messages: 1.. }, _) => [Some(Wake::All), None],
             _ => [None, None],

@@ -8,6 +8,7 @@ use crate::command::{Filter, QueueSelection, Receive};
 use crate::consumers::cursor::Cursor;
 use crate::consumers::delivery::LOOK_AHEAD;
 use crate::consumers::group::{ConsumerGroup, MAX_UNACKED};
+use crate::consumers::moved::OtherQueues;
 use crate::consumers::subscription::{Candidate, QueueOrder, Subscription};
 use crate::metadata::Metadata;
 use crate::state::{GroupState, State, TopicState};
@@ -60,7 +61,7 @@ impl State {
         self.groups.get(name).map(|state| &state.group)
     }
 
-    /// The number of queues that the topic has in this broker group. Their ids start at 0.
+    /// The number of queues that the topic has in this broker group, including retired ones. Their ids start at 0.
     pub fn local_queues(&self, topic: &str) -> Option<u32> {
         self.topics.get(topic).map(|state| state.queues.len() as u32)
     }
@@ -142,14 +143,16 @@ impl State {
         now: Timestamp,
         most: usize,
     ) -> usize {
-        let Some(view) = self.view(group, topic) else { return 0 };
+        let Some(view) = self.delivering_view(group, topic) else { return 0 };
         let tags = view.topic.tags.resolve(filter);
+        let cursors = view.subscription().map_or(&[][..], Subscription::cursors);
         let mut found = 0;
         let mut count_ready = |queue: u32| {
             let Some(index) = view.topic.queues.get(queue as usize) else { return };
             let left = most - found;
-            found += match view.cursor(queue) {
-                Some(cursor) => cursor.ready_count(index, &tags, now, left),
+            let others = OtherQueues::of(queue, view.topic.moved_through, &view.topic.queues, cursors);
+            found += match cursors.get(queue as usize) {
+                Some(cursor) => cursor.ready_count(index, &tags, others, now, left),
                 None => index.count_matches(view.group.start(index), &tags, left, LOOK_AHEAD),
             };
         };
@@ -182,7 +185,7 @@ impl State {
     /// The number of queues that deliver no new messages to the consumer group, because too many messages are
     /// unacknowledged.
     pub fn blocked_queues(&self, group: &str, topic: &str) -> usize {
-        let Some(view) = self.view(group, topic) else { return 0 };
+        let Some(view) = self.delivering_view(group, topic) else { return 0 };
         let cursors = view.subscription().map_or(&[][..], |subscription| subscription.cursors());
         cursors.iter().filter(|cursor| cursor.unacked() >= MAX_UNACKED).count()
     }
@@ -195,7 +198,9 @@ impl State {
 
     /// The number of messages that `receive` could deliver again at `now`, counted up to `most`.
     pub fn due_count(&self, receive: &Receive, now: Timestamp, most: usize) -> usize {
-        let Some(view) = self.view(receive.group.as_str(), receive.topic.as_str()) else { return 0 };
+        let Some(view) = self.delivering_view(receive.group.as_str(), receive.topic.as_str()) else {
+            return 0;
+        };
         let is_selected = |queue: u32| match &receive.queues {
             QueueSelection::All => true,
             QueueSelection::Only(queues) => queues.contains(&QueueId(queue)),
@@ -214,7 +219,7 @@ impl State {
     /// The number of new messages that a receive would skip because none of the remaining messages in their queue has a
     /// matching tag. Always 0 for filters on properties, which only the leader can evaluate.
     pub fn filtered_out(&self, group: &str, topic: &str, queues: &QueueSelection, filter: &Filter) -> u64 {
-        let (Some(view), Filter::Tags(_)) = (self.view(group, topic), filter) else { return 0 };
+        let (Some(view), Filter::Tags(_)) = (self.delivering_view(group, topic), filter) else { return 0 };
         let tags = view.topic.tags.resolve(filter);
         let filtered_out = |queue: u32| {
             let Some(index) = view.topic.queues.get(queue as usize) else { return 0 };
@@ -233,13 +238,20 @@ impl State {
     /// Whether `receive` would deliver the same messages as an earlier one, because of its attempt id.
     pub fn repeats(&self, receive: &Receive, now: Timestamp) -> bool {
         let Some(hash) = receive.attempt_hash(self.features) else { return false };
-        let Some(view) = self.view(receive.group.as_str(), receive.topic.as_str()) else { return false };
+        let Some(view) = self.delivering_view(receive.group.as_str(), receive.topic.as_str()) else {
+            return false;
+        };
         view.subscription().is_some_and(|subscription| subscription.holds(hash, now))
     }
 
     /// When the next visibility timeout ends after `now`.
     pub fn next_due(&self, group: &str, topic: &str, now: Timestamp) -> Option<Timestamp> {
         self.view(group, topic)?.subscription()?.next_due(now)
+    }
+
+    /// `None` also while the consumer group gets no messages of the topic.
+    fn delivering_view<'a>(&'a self, group: &str, topic: &str) -> Option<SubscriptionView<'a>> {
+        self.view(group, topic).filter(|view| view.topic.delivers_to(&view.group.group))
     }
 
     fn view<'a>(&'a self, group: &str, topic: &str) -> Option<SubscriptionView<'a>> {

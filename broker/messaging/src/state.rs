@@ -17,10 +17,11 @@ use crate::outcome::Refusal;
 use crate::queues::deduplication::{DEDUPLICATION_LIMITS, DeduplicationKey, StoredTarget};
 use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagTable;
+use crate::retention::sizes::TopicSizes;
 use crate::scheduled::copies::CopiedMessages;
 use crate::scheduled::delayed::DelayedMessages;
 use crate::scheduled::half_messages::{ENDED_LIMITS, HalfMessages, TransactionEnd};
-use crate::topics::Topic;
+use crate::topics::{Topic, TopicPermission};
 use crate::types::names::{GroupName, TopicName};
 use crate::types::pending_id::PendingId;
 use crate::types::{QueueId, Revision};
@@ -31,10 +32,32 @@ use crate::window::Window;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TopicState {
     pub(crate) topic: Topic,
+    /// All queues that the topic has ever had here.
     pub(crate) queues: Vec<QueueIndex>,
     pub(crate) tags: TagTable,
     /// By revision of the consumer group. A group's first receive creates its subscription.
     pub(crate) subscriptions: foldhash::HashMap<Revision, Subscription>,
+    pub(crate) sizes: TopicSizes,
+    /// Up to this record, a message may be in another queue than later ones of its message group.
+    pub(crate) moved_through: Option<RecordId>,
+}
+
+impl TopicState {
+    pub(crate) fn new(topic: Topic, queues: Vec<QueueIndex>) -> Self {
+        Self {
+            topic,
+            queues,
+            tags: TagTable::default(),
+            subscriptions: foldhash::HashMap::default(),
+            sizes: TopicSizes::default(),
+            moved_through: None,
+        }
+    }
+
+    /// Whether the consumer group gets messages of this topic now.
+    pub(crate) fn delivers_to(&self, group: &ConsumerGroup) -> bool {
+        !group.settings.is_paused && self.topic.settings.permission != TopicPermission::WriteOnly
+    }
 }
 
 /// A consumer group in the state of one broker group.

@@ -132,6 +132,10 @@ faults! {
         DiscardTail,
     }
     Messaging {
+        /// A broker group replaces a topic or consumer group that the metadata group has updated.
+        ReplaceUpdated,
+        /// A message overtakes earlier ones of its message group when the number of queues has changed.
+        ForgetMovedGroups,
         /// A message is redelivered shortly before its visibility timeout ends.
         EarlyRedelivery,
         /// A redelivery does not count as an attempt.

@@ -201,13 +201,13 @@ impl Replica {
     }
 
     pub(super) fn receive_refusal(&self, receive: &Receive) -> Option<Refusal> {
-        if self.state.topic(receive.topic.as_str()).is_none() {
+        let Some(topic) = self.state.topic(receive.topic.as_str()) else {
             return Some(Refusal::UnknownTopic(receive.topic.to_string()));
-        }
+        };
         if self.state.group(receive.group.as_str()).is_none() {
             return Some(Refusal::UnknownGroup(receive.group.to_string()));
         }
-        self.state.refusal_for_style(&receive.group, &receive.topic)
+        Refusal::of_reading(topic).or_else(|| self.state.refusal_for_style(&receive.group, &receive.topic))
     }
 }
 

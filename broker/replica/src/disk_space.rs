@@ -182,6 +182,10 @@ const fn deletes(command: &Command) -> bool {
         command,
         Command::Trim(_)
             | Command::TrimConsumed(_)
+            | Command::TrimTopic(_)
+            | Command::PurgeTopic(_)
+            // A shorter retention deletes messages.
+            | Command::UpdateTopic(_)
             | Command::DeleteTopic(_)
             | Command::DeleteGroup(_)
             | Command::ChangeMetadata(_)

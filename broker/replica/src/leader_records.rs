@@ -31,7 +31,8 @@ impl Replica {
     pub(super) fn refusal_for_features(&self, commands: &[Command]) -> Option<ProposeError> {
         let level = self.state.features();
         let is_too_new = level < FeatureLevel::CLASSIC && commands.iter().any(Command::is_classic)
-            || level < FeatureLevel::EDGES && commands.iter().any(Command::needs_edges);
+            || level < FeatureLevel::EDGES && commands.iter().any(Command::needs_edges)
+            || level < FeatureLevel::CHANGES && commands.iter().any(Command::needs_changes);
         is_too_new.then_some(ProposeError::OlderReplicas)
     }
 

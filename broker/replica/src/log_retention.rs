@@ -14,6 +14,8 @@ use super::replica::Replica;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Topics that one check trims by their own retention. The others follow in the next checks.
+const MAX_TOPIC_TRIMS: usize = 1024;
 
 /// The retention policy, and when it is next applied.
 #[derive(Debug, Default)]
@@ -82,6 +84,7 @@ impl Replica {
         self.measure_state();
         self.forget_ids_when_full(now);
         self.trim(now);
+        self.trim_topics(now);
         self.truncate_log_prefix();
         self.write_noop_when_full(now);
         self.report_log_start(now);
@@ -127,6 +130,18 @@ impl Replica {
         } else if let Some(through) = old.max(large).filter(|_| knows_copies) {
             // Nothing more can be deleted, so the remaining messages are copied forward.
             self.copy_forward(through, now);
+        }
+    }
+
+    /// On a leader: proposes to delete messages that exceed the limits of their topics.
+    fn trim_topics(&mut self, now: Instant) {
+        if !self.serves() || self.progress.is_behind() {
+            return;
+        }
+        let trims = self.state.topic_trims(self.earliest_time_of_day(), self.stamp());
+        if !trims.is_empty() {
+            self.proposals
+                .add_internal(trims.into_iter().take(MAX_TOPIC_TRIMS).map(Command::TrimTopic).collect(), now);
         }
     }
 

@@ -135,7 +135,7 @@ mod tests {
 
         fn create(&mut self, name: &str) {
             let (name, queues) = (TopicName::new(name).unwrap(), QueueCount::new(4).unwrap());
-            self.apply(&Command::CreateTopic(CreateTopic { name, kind: TopicKind::Normal, queues }));
+            self.apply(&Command::CreateTopic(CreateTopic::new(name, TopicKind::Normal, queues)));
         }
     }
 

@@ -91,6 +91,12 @@ impl StateMemory {
                 is_overfull && !create.name.is_derived() && state.topic(create.name.as_str()).is_none()
             }
             Command::AutoCreateGroup(create) => is_overfull && state.group(create.name.as_str()).is_none(),
+            Command::UpdateTopic(update) => {
+                is_overfull
+                    && state
+                        .topic(update.name.as_str())
+                        .is_some_and(|topic| update.queues > Some(topic.queues))
+            }
             _ => false,
         }
     }

@@ -215,7 +215,7 @@ impl Broker {
         ];
         let syncing = sync_metadata(Arc::clone(&config), group.clone(), cluster);
         tasks.push(tokio::spawn(until_stopped(syncing, stop_rest.clone())));
-        tasks.push(tokio::spawn(until_stopped(admin.delete_unused_groups(), stop_rest.clone())));
+        tasks.push(tokio::spawn(until_stopped(admin.maintain_metadata(), stop_rest.clone())));
         if let Some(tokens) = config.secret.clone() {
             tasks.push(tokio::spawn(tokens.reload_on_change(stop_rest.clone())));
         }

@@ -14,11 +14,13 @@ use mainstay_proto::control::DeadLetters;
 use crate::catalog::{Catalog, wire};
 use crate::error::{Error, Reason, Result};
 use crate::store::Store;
+use crate::topology::Topology;
 
 #[derive(Debug)]
 pub struct DeadLetterQueues {
     store: Store,
     catalog: Catalog,
+    topology: Topology,
 }
 
 /// The result of one step through a dead-letter queue.
@@ -39,8 +41,8 @@ pub struct Resent {
 }
 
 impl DeadLetterQueues {
-    pub(crate) const fn new(store: Store, catalog: Catalog) -> Self {
-        Self { store, catalog }
+    pub(crate) const fn new(store: Store, catalog: Catalog, topology: Topology) -> Self {
+        Self { store, catalog, topology }
     }
 
     /// Counts the dead letters of one consumer group, or of all.
@@ -86,6 +88,8 @@ impl DeadLetterQueues {
             order: DeliveryOrder::Concurrent,
             max_attempts: u32::MAX,
             retry: RetryPolicy::default(),
+            owner: None,
+            settings: Default::default(),
         };
         // Whatever has become of the creation, no dead letter was resent, so the caller may try again.
         let failed = |error| Error::new(Reason::Timeout, format!("cannot create '{RESEND_GROUP}' ({error})"));
@@ -108,8 +112,11 @@ impl DeadLetterQueues {
         // The new id has the format of the official clients.
         let (original_message_id, id) =
             (stored.message_id.clone(), format!("01{:032X}", rand::random::<u128>()));
-        let resend = Resend::new(group, dead_letter, stored, id.clone());
+        let mut resend = Resend::new(group, dead_letter, stored, id.clone());
         let topic = resend.message.topic.to_string();
+        if let Some(topic) = self.catalog.metadata().topic(&topic).filter(|topic| topic.history.is_some()) {
+            resend.message.queue = self.topology.writable_queue(topic, resend.message.queue);
+        }
         let message_id = match self.store.replica.propose(Command::Resend(Box::new(resend)), deadline).await?
         {
             Outcome::Resent(Ok(())) => Ok(id),

@@ -181,17 +181,29 @@ impl From<Refusal> for Error {
         let reason = match refusal {
             Refusal::UnknownTopic(_) => Reason::TopicNotFound,
             Refusal::UnknownGroup(_) => Reason::GroupNotFound,
-            Refusal::UnknownUser(_) | Refusal::UnknownQueue { .. } => Reason::NotFound,
+            Refusal::UnknownUser(_) | Refusal::UnknownQueue { .. } | Refusal::NoSuchMessage(_) => {
+                Reason::NotFound
+            }
             Refusal::TopicExistsDifferently { .. }
             | Refusal::GroupExistsDifferently { .. }
             | Refusal::UserExistsDifferently(_) => Reason::AlreadyExists,
-            Refusal::ClassicConsumers(_) | Refusal::TooManyMembers(_) => Reason::Forbidden,
+            Refusal::ClassicConsumers(_)
+            | Refusal::TooManyMembers(_)
+            | Refusal::ReadOnly(_)
+            | Refusal::WriteOnly(_)
+            | Refusal::OverQuota { .. } => Reason::Forbidden,
             Refusal::WrongKind { .. } => Reason::WrongType,
             Refusal::DerivedTopic(_) => Reason::InvalidTopic,
             Refusal::TooManyTags { .. } => Reason::TooManyTags,
-            Refusal::NotMetadataGroup | Refusal::DeadLetters { .. } | Refusal::IsMetadataGroup => {
-                Reason::FailedPrecondition
-            }
+            Refusal::NotMetadataGroup
+            | Refusal::DeadLetters { .. }
+            | Refusal::IsMetadataGroup
+            | Refusal::NarrowerKind { .. }
+            | Refusal::TooFewQueues { .. }
+            | Refusal::DerivedSettings(_)
+            | Refusal::BrokersOwnGroup
+            | Refusal::AlreadySettled(_)
+            | Refusal::TooManySkipped => Reason::FailedPrecondition,
         };
         Self::new(reason, refusal.to_string())
     }

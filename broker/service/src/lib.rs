@@ -36,8 +36,10 @@ use tokio_util::sync::CancellationToken;
 use self::store::Store;
 
 pub use self::access::{Access, UserRights};
+pub use self::catalog::broker_groups::BrokerGroups;
 pub use self::catalog::definitions::Definitions;
 pub use self::catalog::sync::sync_metadata;
+pub use self::catalog::updates::Updates;
 pub use self::catalog::{Catalog, DeliveryPolicy, wire};
 pub use self::compression::Codecs;
 pub use self::consume::deliveries::{Deliveries, MAX_RECEIVE_BATCH, ReceiveRequest, batch_size};
@@ -76,6 +78,8 @@ pub struct Service {
     pub access: Access,
     pub catalog: Catalog,
     pub definitions: Definitions,
+    pub updates: Updates,
+    pub broker_groups: BrokerGroups,
     pub publisher: Publisher,
     pub transactions: Transactions,
     pub filters: Filters,
@@ -103,12 +107,20 @@ impl Service {
         let store = Store::new(replica.clone());
         let topology = Topology::new(Arc::clone(&config), cluster.clone());
         let router = LeaderRouter::new(config.group, replica.clone(), cluster.clone(), stop.clone());
-        let definitions = Definitions::new(Arc::clone(&config), store.clone(), router.clone());
+        let broker_groups = BrokerGroups::new(store.clone(), router.clone(), topology.clone());
+        let definitions =
+            Definitions::new(Arc::clone(&config), store.clone(), router.clone(), broker_groups.clone());
         let catalog = Catalog::new(Arc::clone(&config), store.clone(), router.clone(), definitions.clone());
         let members = Members::new(store.clone());
         Arc::new(Self {
             access: Access::start(config.auth.as_ref(), replica.clone(), cluster.clone(), &stop),
             publisher: Publisher::new(Arc::clone(&config), store.clone(), catalog.clone()),
+            updates: Updates::new(
+                store.clone(),
+                router.clone(),
+                broker_groups.clone(),
+                config.initial_groups(),
+            ),
             transactions: Transactions::new(store.clone()),
             filters: Filters::default(),
             deliveries: Deliveries::new(store.clone(), topology.clone()),
@@ -116,7 +128,7 @@ impl Service {
             offsets: Offsets::new(store.clone(), members.clone()),
             resets: Resets::new(store.clone()),
             progress: ProgressReports::new(store.clone(), topology.clone()),
-            dead_letters: DeadLetterQueues::new(store.clone(), catalog.clone()),
+            dead_letters: DeadLetterQueues::new(store.clone(), catalog.clone(), topology.clone()),
             lookup: Lookup::new(store),
             quarantine: Quarantine::new(config.member.clone(), replica, fs),
             config,
@@ -127,6 +139,7 @@ impl Service {
             router,
             catalog,
             definitions,
+            broker_groups,
             members,
         })
     }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use mainstay_messaging::{QueueId, Topic};
+use mainstay_messaging::{MAX_QUEUES, QueueId, Topic};
 use mainstay_node::config::{BrokerGroup, Config};
 use mainstay_node::connection::Network;
 use mainstay_node::peers::Cluster;
@@ -33,15 +33,22 @@ impl Topology {
         broker_name(&self.config, self.config.group)
     }
 
-    /// The number of queues that the topic has in this broker group.
+    /// The number of queues that take new messages of the topic in this broker group.
     pub fn own_queues(&self, topic: &Topic) -> u32 {
         topic.queues_in(self.config.group, self.config.initial_groups())
     }
 
-    /// The queue that a request names in `field`, if the topic has that queue in `group`.
+    /// The queue of this broker group that takes a message which was meant for queue `id`.
+    pub fn writable_queue(&self, topic: &Topic, id: QueueId) -> QueueId {
+        topic.writable_queue(id, self.config.group, self.config.initial_groups())
+    }
+
+    /// The queue that a request names in `field`, if the topic has that queue in `group`. An updated topic may have had
+    /// any queue, and clients keep their route for a while.
     pub fn queue(&self, topic: &Topic, group: GroupId, field: &str, id: i64) -> Result<QueueId> {
         let queues = topic.queues_in(group, self.config.initial_groups());
-        u32::try_from(id).ok().filter(|id| *id < queues).map(QueueId).ok_or_else(|| {
+        let end = if topic.history.is_some() { MAX_QUEUES } else { queues };
+        u32::try_from(id).ok().filter(|id| *id < end).map(QueueId).ok_or_else(|| {
             let text = format!("{field} is {id}, topic '{}' has {queues} queues on this broker", topic.name);
             Error::new(Reason::InvalidArgument, text)
         })

@@ -61,13 +61,18 @@ impl Admin {
     pub(crate) async fn revoke(&self, name: &str, topic: &str) -> Result<()> {
         let grants = vec![format!("subscribe:topic:{topic}")];
         let rights = Some(Rights { admin: false, grants });
-        let request = ChangeUserRequest { name: name.to_owned(), secret: None, rights };
+        let request = ChangeUserRequest { name: name.to_owned(), secret: None, rights, quota: None };
         let changed = self.call(async |mut client| client.change_user(request.clone()).await).await;
         changed.with_context(|| format!("change user {name}"))
     }
 
     async fn user_with(&self, name: &str, secret: &str, grants: Vec<String>) -> Result<()> {
-        let user = User { name: name.to_owned(), rights: Some(Rights { admin: false, grants }), revision: 0 };
+        let user = User {
+            name: name.to_owned(),
+            rights: Some(Rights { admin: false, grants }),
+            revision: 0,
+            quota: None,
+        };
         let secret = UserSecret { text: secret.to_owned() };
         let request = CreateUserRequest { user: Some(user), secret: Some(secret) };
         let created = self.call(async |mut client| client.create_user(request.clone()).await).await;
@@ -80,6 +85,7 @@ impl Admin {
             r#type: scenario.topic.into(),
             queues: scenario.queues,
             revision: 0,
+            ..Default::default()
         };
         let request = CreateTopicRequest { topic: Some(topic) };
         self.call(async |mut client| client.create_topic(request.clone()).await).await

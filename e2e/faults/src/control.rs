@@ -72,7 +72,13 @@ impl Control {
 
     pub(crate) async fn create_topic(&self, name: &str, kind: TopicType) -> anyhow::Result<()> {
         eventually(&format!("the creation of topic {name}"), async || {
-            let topic = Topic { name: name.to_owned(), r#type: kind.into(), queues: 4, revision: 0 };
+            let topic = Topic {
+                name: name.to_owned(),
+                r#type: kind.into(),
+                queues: 4,
+                revision: 0,
+                ..Default::default()
+            };
             let request = self.request(CreateTopicRequest { topic: Some(topic) });
             let mut client = AdminClient::new(self.channels[self.leader().await?].clone());
             client.create_topic(request).await?;
@@ -84,7 +90,8 @@ impl Control {
     /// All topics, consumer groups and users, with a version that every change increases.
     pub(crate) async fn metadata(&self) -> anyhow::Result<WatchMetadataResponse> {
         eventually("the metadata", async || {
-            let request = self.request(WatchMetadataRequest { after_version: 0, wait_ms: 0 });
+            let request =
+                self.request(WatchMetadataRequest { after_version: 0, wait_ms: 0, ..Default::default() });
             let mut client = AdminClient::new(self.channels[self.leader().await?].clone());
             Ok(client.watch_metadata(request).await?.into_inner())
         })

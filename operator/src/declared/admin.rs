@@ -95,7 +95,8 @@ impl BrokerAdmin {
             }
             Declaration::User(User { name, rights, .. }, Ok(password)) if exists => {
                 let secret = Some(password.key.clone());
-                let change = ChangeUserRequest { name: name.clone(), secret, rights: rights.clone() };
+                let change =
+                    ChangeUserRequest { name: name.clone(), secret, rights: rights.clone(), quota: None };
                 client.change_user(self.request(change)).await.map(drop)
             }
             Declaration::User(user, Ok(password)) => {
@@ -112,7 +113,8 @@ impl BrokerAdmin {
         let mut client = self.client();
         let found = client.describe_user(self.request(DescribeUserRequest { name: name.clone() })).await;
         if if_found(found)?.and_then(|found| found.user).is_some_and(|found| found.rights != *rights) {
-            let change = ChangeUserRequest { name: name.clone(), secret: None, rights: rights.clone() };
+            let change =
+                ChangeUserRequest { name: name.clone(), secret: None, rights: rights.clone(), quota: None };
             client.change_user(self.request(change)).await.map_err(|status| refusal(&of_change(status)))?;
         }
         Ok(())

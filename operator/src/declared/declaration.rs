@@ -80,7 +80,12 @@ impl Declaration {
                     None => Password::generate(client, target, resource, object).await,
                 };
                 Ok(Self::User(
-                    wire::User { name, rights: Some(wire::Rights { admin, grants }), revision: 0 },
+                    wire::User {
+                        name,
+                        rights: Some(wire::Rights { admin, grants }),
+                        revision: 0,
+                        quota: None,
+                    },
                     password,
                 ))
             }
@@ -112,7 +117,13 @@ fn topic(name: String, spec: &TopicSpec) -> wire::Topic {
         TopicType::Priority => wire::TopicType::Priority,
         TopicType::Mixed => wire::TopicType::Mixed,
     };
-    wire::Topic { name, r#type: kind.into(), queues: spec.queues.unsigned_abs(), revision: 0 }
+    wire::Topic {
+        name,
+        r#type: kind.into(),
+        queues: spec.queues.unsigned_abs(),
+        revision: 0,
+        ..Default::default()
+    }
 }
 
 fn consumer_group(name: String, spec: &ConsumerGroupSpec) -> Result<wire::ConsumerGroup, SpecRefusal> {

@@ -124,6 +124,8 @@ pub(super) async fn create_group(api: &ClassicApi, request: &Request) -> Handled
         order,
         max_attempts,
         retry: RetryPolicy::default(),
+        owner: None,
+        settings: Default::default(),
     };
     let group = api.service.catalog.ensure_group(create, request.deadline()).await?;
     if (group.order, group.max_attempts) != (order, max_attempts) {

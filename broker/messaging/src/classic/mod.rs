@@ -150,6 +150,8 @@ pub struct Pulled {
     pub messages: Vec<QueuedMessage>,
     /// The offset after the last message that was looked at. For a pull outside of the queue, its nearer end.
     pub next: QueueOffset,
+    /// The queue has more messages, but the consumer group may not get the next one yet.
+    pub is_held: bool,
 }
 
 /// Maximum bytes of the numbers and lengths of one encoded list entry.

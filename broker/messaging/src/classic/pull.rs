@@ -4,6 +4,8 @@ use mainstay_record::{RecordId, Timestamp};
 
 use super::{Pulled, QueuedMessage, TopicQueue};
 use crate::consumers::cursor::Cursor;
+use crate::consumers::moved::OtherQueues;
+use crate::consumers::subscription::Subscription;
 use crate::queues::index::QueueIndex;
 use crate::{Filter, GroupName, QueueOffset, ReceiptHandle, State, TopicName};
 
@@ -29,7 +31,63 @@ impl State {
             }
             next.0 += 1;
         }
-        Some(Pulled { range, messages, next })
+        Some(Pulled { range, messages, next, is_held: false })
+    }
+
+    /// Like [`Self::pull`], without the messages that were skipped or were resent to other consumer groups. It ends
+    /// before a message that the group may not get yet.
+    pub fn pull_for(
+        &self,
+        name: &GroupName,
+        queue: &TopicQueue,
+        from: QueueOffset,
+        filter: &Filter,
+        max: usize,
+    ) -> Option<Pulled> {
+        let mut pulled = self.pull(queue, from, filter, max)?;
+        let (topic, index) = (self.topics.get(&queue.topic)?, self.index_of(queue)?);
+        // A gRPC consumer can pull with a group that does not exist.
+        let group = self.group(name.as_str());
+        let revision = group.map(|group| group.revision);
+        let subscription = revision.and_then(|revision| topic.subscriptions.get(&revision));
+        pulled.messages.retain(|queued| {
+            let audience = index.get(queued.offset.0).and_then(|message| message.audience);
+            let place = (queue.id, queued.offset.0);
+            (audience.is_none() || audience == revision)
+                && subscription.is_none_or(|subscription| !subscription.skipped().contains(&place))
+        });
+        let held_at = match group {
+            Some(group) if !topic.delivers_to(group) => pulled.range.contains(&from).then_some(from),
+            _ => self.first_out_of_order(name, queue, &pulled.messages),
+        };
+        if let Some(offset) = held_at {
+            pulled.messages.retain(|queued| queued.offset < offset);
+            (pulled.next, pulled.is_held) = (offset, offset == from);
+        }
+        Some(pulled)
+    }
+
+    /// The first of `messages` that an orderly consumer must not get before its group has committed in other queues.
+    fn first_out_of_order(
+        &self,
+        name: &GroupName,
+        queue: &TopicQueue,
+        messages: &[QueuedMessage],
+    ) -> Option<QueueOffset> {
+        let topic = self.topics.get(&queue.topic).filter(|topic| topic.moved_through.is_some())?;
+        self.classic.get(name).filter(|classic| classic.locks.contains_key(queue))?;
+        let (group, index) = (self.groups.get(name)?, self.index_of(queue)?);
+        let fresh;
+        let subscription = match topic.subscriptions.get(&group.group.revision) {
+            Some(subscription) => subscription,
+            None => {
+                fresh = Subscription::new(group.group.order, &topic.queues, |index| group.start(index));
+                &fresh
+            }
+        };
+        let others = OtherQueues::of(queue.id.0, topic.moved_through, &topic.queues, subscription.cursors());
+        let mut offsets = messages.iter().map(|queued| queued.offset);
+        offsets.find(|offset| index.get(offset.0).is_some_and(|message| others.hold_back(&message)))
     }
 
     /// When the message at this offset was added to its queue.

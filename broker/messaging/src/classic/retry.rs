@@ -4,7 +4,7 @@
 use mainstay_record::Timestamp;
 
 use crate::message::{ClassicFields, MessageKind, Publish};
-use crate::{GroupName, QueueId, TopicName};
+use crate::{ConsumerGroup, DEFAULT_MAX_ATTEMPTS, GroupName, QueueId, RetryPolicy, TopicName};
 
 /// RocketMQ's `messageDelayLevel`, in seconds.
 const DELAY_LEVELS: [u64; 18] =
@@ -22,14 +22,42 @@ pub fn delay_of_level(level: u32) -> u64 {
 /// The request of a consumer that sends a message back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retry {
-    /// 0 lets the delay grow with each retry. A negative level asks for the dead-letter queue.
+    /// 0 leaves the delay to the consumer group. A negative level asks for the dead-letter queue.
     pub delay_level: i32,
     pub max_reconsume_times: u32,
 }
 
+impl ConsumerGroup {
+    /// The retries of a classic consumer that has asked for `requested`. Libraries ask for RocketMQ's default if the
+    /// application has said nothing. If both the application and the group have another number, the lower one counts.
+    pub fn classic_retries(&self, requested: Option<u32>) -> u32 {
+        const DEFAULT: u32 = DEFAULT_MAX_ATTEMPTS - 1;
+        let own = self.max_attempts.saturating_sub(1);
+        match requested {
+            None | Some(DEFAULT) => own,
+            Some(requested) if own == DEFAULT => requested,
+            Some(requested) => requested.min(own),
+        }
+    }
+}
+
+/// The delay of a retry, in milliseconds. A group without delays of its own has RocketMQ's.
+fn delay_of_retry(delays: &RetryPolicy, reconsume_times: u32) -> u64 {
+    match *delays == RetryPolicy::default() {
+        true => delay_of_level(reconsume_times.saturating_add(FIRST_RETRY_LEVEL)),
+        false => delays.delay(reconsume_times.saturating_add(1)).as_millis() as u64,
+    }
+}
+
 impl Retry {
-    /// The copy to publish for a message that has failed at `now`.
-    pub fn copy(self, mut message: Publish, group: &GroupName, now: Timestamp) -> Publish {
+    /// The copy to publish for a message that has failed at `now`. `delays` are those of the consumer group.
+    pub fn copy(
+        self,
+        mut message: Publish,
+        group: &GroupName,
+        delays: &RetryPolicy,
+        now: Timestamp,
+    ) -> Publish {
         // Only retries and dead letters have an origin. On any other message, its producer has set these properties.
         if !message.topic.is_derived() {
             message.properties.retain(|(name, _)| name != RETRY_TOPIC && name != ORIGIN_MESSAGE_ID);
@@ -44,12 +72,9 @@ impl Retry {
         let ClassicFields { flag, reconsume_times } = message.classic.unwrap_or_default();
         let (topic, kind) = match u32::try_from(self.delay_level) {
             Ok(level) if reconsume_times < self.max_reconsume_times => {
-                let level =
-                    if level == 0 { reconsume_times.saturating_add(FIRST_RETRY_LEVEL) } else { level };
-                (
-                    TopicName::retry_topic_of(group),
-                    MessageKind::Delay { deliver_at: now.plus_millis(delay_of_level(level)) },
-                )
+                let delay =
+                    if level == 0 { delay_of_retry(delays, reconsume_times) } else { delay_of_level(level) };
+                (TopicName::retry_topic_of(group), MessageKind::Delay { deliver_at: now.plus_millis(delay) })
             }
             _ => (TopicName::dead_letter_queue_of(group), MessageKind::Normal),
         };

@@ -25,6 +25,10 @@ pub enum DecodeError {
     Trailing(usize),
 }
 
+/// Announces fields that only replicas at [`crate::FeatureLevel::CHANGES`] know. It stands before a byte that never has
+/// this value, so an entry without such fields keeps its older encoding.
+pub(crate) const EXTENDED: u8 = 0xff;
+
 pub(crate) trait WriteFields {
     fn put_number(&mut self, number: u64);
     fn put_text(&mut self, text: &str);
@@ -117,7 +121,7 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    fn counted(&mut self, field: &'static str) -> Result<&'a [u8], DecodeError> {
+    pub(crate) fn counted(&mut self, field: &'static str) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.number(field)?).map_err(|_| DecodeError::Truncated(field))?;
         self.bytes(length, field)
     }
@@ -150,6 +154,16 @@ impl<'a> Reader<'a> {
             1 => read(self, field).map(Some),
             _ => Err(DecodeError::Invalid(field)),
         }
+    }
+
+    /// Reads the fields after [`EXTENDED`], if that is the next byte.
+    pub(crate) fn extension<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, DecodeError> {
+        let Some(rest) = self.rest.strip_prefix(&[EXTENDED]) else { return Ok(None) };
+        self.rest = rest;
+        read(self).map(Some)
     }
 
     pub(crate) fn list<T>(

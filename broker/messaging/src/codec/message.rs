@@ -27,6 +27,7 @@ pub(crate) struct PublishHeader<'a> {
     pub(crate) message_id: &'a str,
     pub(crate) fingerprint: Option<Fingerprint>,
     pub(crate) classic: Option<ClassicFields>,
+    pub(crate) body_bytes: u64,
 }
 
 /// A [`MessageKind`] that borrows from the record.
@@ -70,6 +71,7 @@ impl<'a> From<&'a Publish> for PublishHeader<'a> {
             message_id: &publish.message_id,
             fingerprint: publish.fingerprint,
             classic: publish.classic,
+            body_bytes: publish.body.len() as u64,
         }
     }
 }
@@ -92,7 +94,22 @@ pub(crate) fn publish_header(record: &Bytes) -> Result<Option<PublishHeader<'_>>
     if super::command_code(&mut input)? != super::PUBLISH {
         return Ok(None);
     }
-    header(&mut input).map(Some)
+    let header = header(&mut input)?;
+    Ok(Some(PublishHeader { body_bytes: body_bytes(&mut input)?, ..header }))
+}
+
+/// Passes over the fields between the header and the body.
+fn body_bytes(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
+    input.list("keys", |input| input.counted("key").map(drop))?;
+    input.list("properties", |input| {
+        input.counted("property key")?;
+        input.counted("property value").map(drop)
+    })?;
+    input.optional("trace context", Reader::counted)?;
+    input.number("born at")?;
+    input.counted("born host")?;
+    input.byte("body encoding")?;
+    input.number("body")
 }
 
 /// Properties of a stored message that can be read without decoding the whole record.
@@ -117,6 +134,7 @@ impl<'a> MessageRecord<'a> {
     }
 }
 
+/// Leaves [`PublishHeader::body_bytes`] at zero.
 fn header<'a>(input: &mut Reader<'a>) -> Result<PublishHeader<'a>, DecodeError> {
     let (topic, queue) = (input.text("topic")?, QueueId(input.number32("queue")?));
     let code = input.byte("message kind")?;
@@ -137,6 +155,7 @@ fn header<'a>(input: &mut Reader<'a>) -> Result<PublishHeader<'a>, DecodeError> 
         kind: kind(code & !(CLASSIC_BIT | FINGERPRINT_BIT), input)?,
         tag: input.optional("tag", Reader::text)?,
         message_id: input.text("message id")?,
+        body_bytes: 0,
     })
 }
 

@@ -3,12 +3,13 @@
 use bytes::{BufMut, BytesMut};
 use mainstay_record::Timestamp;
 
-use crate::codec::fields::{DecodeError, Reader, WriteFields};
+use crate::codec::fields::{DecodeError, EXTENDED, Reader, WriteFields};
+use crate::codec::settings;
 use crate::command::{CreateGroup, CreateTopic};
 use crate::consumers::group::{ConsumerGroup, DeliveryOrder, StartPosition};
 use crate::consumers::retry::RetryPolicy;
 use crate::metadata::{Metadata, MetadataChanges};
-use crate::topics::{QueueCount, Topic, TopicKind};
+use crate::topics::{QueueCount, QueueHistory, Topic, TopicKind};
 use crate::types::Revision;
 use crate::types::names::{GroupName, TopicName};
 use crate::users::{self, UserName};
@@ -18,20 +19,27 @@ const ENTRY: usize = 48;
 
 pub(super) fn encode_create_topic(create: &CreateTopic, out: &mut BytesMut) {
     out.put_text(create.name.as_str());
+    if create.needs_changes() {
+        out.put_u8(EXTENDED);
+        settings::put_topic(&create.settings, create.owner.as_ref(), out);
+    }
     out.put_u8(topic_kind_code(create.kind));
     out.put_number(create.queues.get().into());
 }
 
 pub(super) fn decode_create_topic(input: &mut Reader<'_>) -> Result<CreateTopic, DecodeError> {
-    Ok(CreateTopic {
-        name: input.name("topic")?,
-        kind: topic_kind(input.byte("topic kind")?)?,
-        queues: queue_count(input)?,
-    })
+    let name = input.name("topic")?;
+    let (settings, owner) = input.extension(settings::topic)?.unwrap_or_default();
+    let (kind, queues) = (topic_kind(input.byte("topic kind")?)?, queue_count(input)?);
+    Ok(CreateTopic { name, kind, queues, settings, owner })
 }
 
 pub(super) fn encode_create_group(create: &CreateGroup, out: &mut BytesMut) {
     out.put_text(create.name.as_str());
+    if create.needs_changes() {
+        out.put_u8(EXTENDED);
+        settings::put_group(create.settings, create.owner.as_ref(), out);
+    }
     out.put_u8(start_code(create.start));
     out.put_u8(order_code(create.order));
     out.put_number(create.max_attempts.into());
@@ -39,12 +47,16 @@ pub(super) fn encode_create_group(create: &CreateGroup, out: &mut BytesMut) {
 }
 
 pub(super) fn decode_create_group(input: &mut Reader<'_>) -> Result<CreateGroup, DecodeError> {
+    let name = input.name("consumer group")?;
+    let (settings, owner) = input.extension(settings::group)?.unwrap_or_default();
     Ok(CreateGroup {
-        name: input.name("consumer group")?,
+        name,
         start: start(input.byte("start position")?)?,
         order: order(input.byte("delivery order")?)?,
         max_attempts: max_attempts(input)?,
         retry: retry(input)?,
+        settings,
+        owner,
     })
 }
 
@@ -69,9 +81,11 @@ pub(super) fn decode_metadata(input: &mut Reader<'_>) -> Result<Metadata, Decode
 
 /// Maximum length of the encoded metadata, in bytes.
 pub(super) fn metadata_length(metadata: &Metadata) -> usize {
-    let topics = metadata.topics.iter().map(|topic| ENTRY + topic.name.as_str().len());
+    let entry = |name: &str, is_extended| ENTRY + name.len() + if is_extended { settings::LENGTH } else { 0 };
+    let topics = metadata.topics.iter().map(|topic| entry(topic.name.as_str(), topic.needs_changes()));
     let groups = metadata.groups.iter();
-    let groups = groups.map(|group| ENTRY + group.name.as_str().len() + retry_length(&group.retry));
+    let groups =
+        groups.map(|group| entry(group.name.as_str(), group.needs_changes()) + retry_length(&group.retry));
     let users = metadata.users.iter().map(|user| users::length(&user.rights));
     ENTRY + topics.sum::<usize>() + groups.sum::<usize>() + users.sum::<usize>()
 }
@@ -110,22 +124,44 @@ pub(super) fn changes_length(changes: &MetadataChanges) -> usize {
 
 pub(crate) fn put_topic(topic: &Topic, out: &mut BytesMut) {
     out.put_text(topic.name.as_str());
+    if topic.needs_changes() {
+        out.put_u8(EXTENDED);
+        settings::put_topic(&topic.settings, topic.owner.as_ref(), out);
+        settings::put_optional(topic.history, out, |history, out| {
+            out.put_number(history.initial.get().into());
+            out.put_number(history.readable.get().into());
+        });
+    }
     out.put_u8(topic_kind_code(topic.kind));
     out.put_number(topic.queues.get().into());
     out.put_number(topic.revision.0);
 }
 
 pub(crate) fn topic(input: &mut Reader<'_>) -> Result<Topic, DecodeError> {
-    Ok(Topic {
-        name: input.name("topic")?,
-        kind: topic_kind(input.byte("topic kind")?)?,
-        queues: queue_count(input)?,
-        revision: Revision(input.number("topic revision")?),
-    })
+    const HISTORY: &str = "history of queues";
+    let name = input.name("topic")?;
+    let extension = input.extension(|input| {
+        let history = |input: &mut Reader<'_>, _| {
+            Ok(QueueHistory { initial: queue_count(input)?, readable: queue_count(input)? })
+        };
+        Ok((settings::topic(input)?, input.optional(HISTORY, history)?))
+    });
+    let ((settings, owner), history) = extension?.unwrap_or_default();
+    let (kind, queues) = (topic_kind(input.byte("topic kind")?)?, queue_count(input)?);
+    if history.is_some_and(|history| history.readable < queues) {
+        return Err(DecodeError::Invalid(HISTORY));
+    }
+    let revision = Revision(input.number("topic revision")?);
+    Ok(Topic { name, kind, queues, revision, settings, owner, history })
 }
 
 pub(crate) fn put_group(group: &ConsumerGroup, out: &mut BytesMut) {
     out.put_text(group.name.as_str());
+    if group.needs_changes() {
+        out.put_u8(EXTENDED);
+        settings::put_group(group.settings, group.owner.as_ref(), out);
+        out.put_u8(group.was_updated.into());
+    }
     out.put_u8(start_code(group.start));
     out.put_u8(order_code(group.order));
     out.put_number(group.max_attempts.into());
@@ -135,14 +171,20 @@ pub(crate) fn put_group(group: &ConsumerGroup, out: &mut BytesMut) {
 }
 
 pub(crate) fn group(input: &mut Reader<'_>) -> Result<ConsumerGroup, DecodeError> {
+    let name = input.name("consumer group")?;
+    let extension = input.extension(|input| Ok((settings::group(input)?, input.flag("updated")?)));
+    let ((settings, owner), was_updated) = extension?.unwrap_or_default();
     Ok(ConsumerGroup {
-        name: input.name("consumer group")?,
+        name,
         start: start(input.byte("start position")?)?,
         order: order(input.byte("delivery order")?)?,
         max_attempts: max_attempts(input)?,
         retry: retry(input)?,
         revision: Revision(input.number("consumer group revision")?),
         created_at: Timestamp(input.number("created at")?),
+        settings,
+        owner,
+        was_updated,
     })
 }
 
@@ -150,7 +192,7 @@ fn max_attempts(input: &mut Reader<'_>) -> Result<u32, DecodeError> {
     input.number32("max attempts")
 }
 
-fn put_retry(retry: &RetryPolicy, out: &mut BytesMut) {
+pub(super) fn put_retry(retry: &RetryPolicy, out: &mut BytesMut) {
     match retry {
         RetryPolicy::Customized(delays) => {
             out.put_u8(1);
@@ -174,7 +216,7 @@ pub(super) const fn retry_length(retry: &RetryPolicy) -> usize {
     }
 }
 
-fn retry(input: &mut Reader<'_>) -> Result<RetryPolicy, DecodeError> {
+pub(super) fn retry(input: &mut Reader<'_>) -> Result<RetryPolicy, DecodeError> {
     let retry = match input.byte("retry policy")? {
         1 => RetryPolicy::Customized(input.list("retry delays", |input| input.number("retry delay"))?),
         2 => RetryPolicy::Exponential {
@@ -188,7 +230,7 @@ fn retry(input: &mut Reader<'_>) -> Result<RetryPolicy, DecodeError> {
     Ok(retry)
 }
 
-fn queue_count(input: &mut Reader<'_>) -> Result<QueueCount, DecodeError> {
+pub(super) fn queue_count(input: &mut Reader<'_>) -> Result<QueueCount, DecodeError> {
     QueueCount::new(input.number32("number of queues")?).map_err(|_| DecodeError::Invalid("number of queues"))
 }
 
@@ -215,14 +257,14 @@ pub(super) const fn topic_kind(code: u8) -> Result<TopicKind, DecodeError> {
     }
 }
 
-const fn start_code(start: StartPosition) -> u8 {
+pub(super) const fn start_code(start: StartPosition) -> u8 {
     match start {
         StartPosition::Earliest => 1,
         StartPosition::Latest => 2,
     }
 }
 
-const fn start(code: u8) -> Result<StartPosition, DecodeError> {
+pub(super) const fn start(code: u8) -> Result<StartPosition, DecodeError> {
     match code {
         1 => Ok(StartPosition::Earliest),
         2 => Ok(StartPosition::Latest),
@@ -230,14 +272,14 @@ const fn start(code: u8) -> Result<StartPosition, DecodeError> {
     }
 }
 
-const fn order_code(order: DeliveryOrder) -> u8 {
+pub(super) const fn order_code(order: DeliveryOrder) -> u8 {
     match order {
         DeliveryOrder::Concurrent => 1,
         DeliveryOrder::Fifo => 2,
     }
 }
 
-const fn order(code: u8) -> Result<DeliveryOrder, DecodeError> {
+pub(super) const fn order(code: u8) -> Result<DeliveryOrder, DecodeError> {
     match code {
         1 => Ok(DeliveryOrder::Concurrent),
         2 => Ok(DeliveryOrder::Fifo),

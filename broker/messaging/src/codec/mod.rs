@@ -4,16 +4,19 @@
 //! LEB128, and texts and lists start with their length. Decoding accepts any bytes. It returns either a valid command
 //! or an error that names the wrong field.
 
+mod changes;
 mod consumers;
 pub(crate) mod fields;
 mod message;
 mod metadata;
 mod scheduled;
+pub(crate) mod settings;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mainstay_record::{LogIndex, Timestamp};
 
 use self::fields::{Reader, WriteFields};
+use crate::changes::PurgeTopic;
 use crate::classic;
 use crate::command::{
     Command, DeleteGroup, DeleteTopic, Filter, RaiseFeatures, RaiseVersion, Receive, ReleaseDue,
@@ -61,6 +64,12 @@ const GIVE_BACK: u8 = 28;
 const CLASSIC: u8 = 29;
 const RESEND: u8 = 30;
 const RELEASE_BY_TIME_OF_DAY: u8 = 31;
+const UPDATE_TOPIC: u8 = 32;
+const UPDATE_GROUP: u8 = 33;
+const SET_READABLE: u8 = 34;
+const TRIM_TOPIC: u8 = 35;
+const PURGE_TOPIC: u8 = 36;
+const SKIP: u8 = 37;
 
 /// Maximum length of a short field with its overhead, in bytes.
 const FIXED: usize = 64;
@@ -99,6 +108,12 @@ impl Command {
             Self::AutoCreateGroup(_) => AUTO_CREATE_GROUP,
             Self::GiveBack(_) => GIVE_BACK,
             Self::Classic(..) => CLASSIC,
+            Self::UpdateTopic(_) => UPDATE_TOPIC,
+            Self::UpdateGroup(_) => UPDATE_GROUP,
+            Self::SetReadable(_) => SET_READABLE,
+            Self::TrimTopic(_) => TRIM_TOPIC,
+            Self::PurgeTopic(_) => PURGE_TOPIC,
+            Self::Skip(_) => SKIP,
         }
     }
 
@@ -143,6 +158,12 @@ impl Command {
                 out.put_text(group.as_str());
                 classic::codec::put_change(change, out);
             }
+            Self::UpdateTopic(update) => changes::encode_update_topic(update, out),
+            Self::UpdateGroup(update) => changes::encode_update_group(update, out),
+            Self::SetReadable(set) => changes::encode_set_readable(set, out),
+            Self::TrimTopic(trim) => changes::encode_trim_topic(trim, out),
+            Self::PurgeTopic(purge) => out.put_text(purge.name.as_str()),
+            Self::Skip(skip) => changes::encode_skip(skip, out),
         }
     }
 
@@ -197,6 +218,12 @@ impl Command {
             AUTO_CREATE_GROUP => Self::AutoCreateGroup(metadata::decode_create_group(&mut input)?),
             GIVE_BACK => Self::GiveBack(consumers::decode_change(&mut input)?),
             CLASSIC => Self::Classic(input.name("consumer group")?, classic::codec::change(&mut input)?),
+            UPDATE_TOPIC => Self::UpdateTopic(changes::decode_update_topic(&mut input)?),
+            UPDATE_GROUP => Self::UpdateGroup(changes::decode_update_group(&mut input)?),
+            SET_READABLE => Self::SetReadable(changes::decode_set_readable(&mut input)?),
+            TRIM_TOPIC => Self::TrimTopic(changes::decode_trim_topic(&mut input)?),
+            PURGE_TOPIC => Self::PurgeTopic(PurgeTopic { name: input.name("topic")? }),
+            SKIP => Self::Skip(changes::decode_skip(&mut input)?),
             unknown => return Err(DecodeError::UnknownCommand(unknown)),
         };
         input.finish()?;
@@ -225,8 +252,10 @@ impl Command {
             Self::Resend(resend) => 4 * FIXED + message::length(&resend.message),
             Self::CopyForward(copy) => (2 + copy.places.len()) * FIXED + message::length(&copy.message),
             Self::CreateGroup(create) | Self::AutoCreateGroup(create) => {
-                5 * FIXED + metadata::retry_length(&create.retry)
+                5 * FIXED + settings::LENGTH + metadata::retry_length(&create.retry)
             }
+            Self::UpdateGroup(update) => 5 * FIXED + update.retry.as_ref().map_or(0, metadata::retry_length),
+            Self::Skip(_) => 8 * FIXED,
             Self::Receive(receive) => receive.encoded_len_hint(),
             Self::Ack(ack) => 5 * FIXED + ack.handles.len() * FIXED,
             Self::NoteChecks(note) => 5 * FIXED + note.checks.len() * FIXED,

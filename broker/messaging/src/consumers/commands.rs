@@ -39,8 +39,11 @@ impl State {
             return Err(refusal);
         }
         let group = find_group(&self.groups, &receive.group)?;
-        let TopicState { topic, queues, tags, subscriptions } =
-            find_topic_mut(&mut self.topics, receive.topic.as_str())?;
+        let state = find_topic_mut(&mut self.topics, receive.topic.as_str())?;
+        if !state.delivers_to(&group.group) {
+            return Ok(Outcome::Received { deliveries: Vec::new(), dead_letters: 0 });
+        }
+        let TopicState { topic, queues, tags, subscriptions, moved_through, .. } = state;
         if let QueueSelection::Only(selected) = &receive.queues {
             let count = queues.len() as u32;
             if let Some(queue) = selected.iter().find(|queue| queue.0 >= count) {
@@ -61,6 +64,7 @@ impl State {
             max: receive.max as usize,
             max_attempts: attempts_of(&group.group),
             features: self.features,
+            moved_through: *moved_through,
         };
         let order = group.group.order;
         let subscription = subscriptions
@@ -192,6 +196,9 @@ impl State {
         let subscription = subscriptions
             .entry(group.group.revision)
             .or_insert_with(|| Subscription::new(order, queues, |index| group.start(index)));
+        if subscription.cursor(set.queue.0).is_some_and(|cursor| set.offset.0 < cursor.next()) {
+            subscription.forget_skipped(set.queue);
+        }
         if let Some(cursor) = subscription.cursor_mut(set.queue.0) {
             *cursor = Cursor::new(order, set.offset.0.clamp(index.start(), index.end()));
         }

@@ -15,6 +15,7 @@ use crate::consumers::concurrent::ConcurrentCursor;
 use crate::consumers::delivery::{Lease, Leases, QueueReceive, valid_lease};
 use crate::consumers::fifo::FifoCursor;
 use crate::consumers::group::DeliveryOrder;
+use crate::consumers::moved::OtherQueues;
 use crate::outcome::AckError;
 use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagMatch;
@@ -105,6 +106,16 @@ impl Cursor {
         }
     }
 
+    /// The first message of the message group that is not settled. Without FIFO delivery, it may be a settled one that
+    /// follows another message in flight.
+    pub(crate) fn first_unsettled_of(&self, message_group: MessageGroup, index: &QueueIndex) -> Option<u64> {
+        let from = match self {
+            Self::Concurrent(_) => self.first_unsettled(),
+            Self::Fifo(cursor) => cursor.settled_before(message_group),
+        };
+        index.next_in_message_group(message_group, from)
+    }
+
     /// The lowest offset that is in flight or new.
     fn first_unsettled(&self) -> u64 {
         let first_lease = self.leases().first_key_value().map(|(offset, _)| *offset);
@@ -142,13 +153,15 @@ impl Cursor {
         &self,
         index: &QueueIndex,
         tags: &TagMatch,
+        others: OtherQueues<'_>,
         now: Timestamp,
         most: usize,
     ) -> usize {
-        either!(self, cursor => {
-            let due = cursor.count_due(now, most);
-            due + cursor.count_new(index, tags, most - due)
-        })
+        let due = either!(self, cursor => cursor.count_due(now, most));
+        due + match self {
+            Self::Concurrent(cursor) => cursor.count_new(index, tags, most - due),
+            Self::Fifo(cursor) => cursor.count_new(index, tags, others, most - due),
+        }
     }
 
     /// The earliest expiry after `now`.
@@ -217,6 +230,13 @@ impl Cursor {
             Err(AckError::NotInFlight) if offset < self.next() => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    /// Settles a message without its receipt handle. Returns false if it is not in flight.
+    pub(crate) fn settle_in_flight(&mut self, index: &QueueIndex, offset: u64) -> bool {
+        let Some(lease) = self.leases().get(&offset).copied() else { return false };
+        either!(self, cursor => cursor.settle(index, offset, lease));
+        true
     }
 
     /// Replaces the lease of a delivery in flight.

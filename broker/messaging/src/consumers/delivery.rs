@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_planted::{Fault, planted};
-use mainstay_record::{GroupId, Timestamp};
+use mainstay_record::{GroupId, RecordId, Timestamp};
 
 use crate::consumers::filter_results::FilterResults;
+use crate::consumers::moved::OtherQueues;
 use crate::features::FeatureLevel;
 use crate::outcome::{AckError, Delivery};
 use crate::queues::chunk::Indexed;
@@ -41,6 +42,9 @@ impl Lease {
         Self { expires_at: ACKNOWLEDGED, ..self }
     }
 }
+
+/// Messages that were skipped before their delivery, with their queues.
+pub(crate) type Skipped = BTreeSet<(QueueId, u64)>;
 
 /// By offset.
 pub(crate) type Leases = BTreeMap<u64, Lease>;
@@ -84,6 +88,8 @@ pub(crate) struct ReceiveContext<'a> {
     /// Deliveries of a message before it moves to the dead-letter queue.
     pub(crate) max_attempts: u32,
     pub(crate) features: FeatureLevel,
+    /// As [`crate::state::TopicState::moved_through`].
+    pub(crate) moved_through: Option<RecordId>,
 }
 
 /// The result of a receive.
@@ -125,6 +131,8 @@ pub(crate) struct QueueReceive<'a> {
     pub(crate) index: &'a QueueIndex,
     pub(crate) context: &'a ReceiveContext<'a>,
     pub(crate) received: &'a mut Received,
+    pub(crate) others: OtherQueues<'a>,
+    pub(crate) skipped: &'a Skipped,
 }
 
 impl QueueReceive<'_> {
@@ -137,6 +145,7 @@ impl QueueReceive<'_> {
     pub(crate) fn matches(&self, offset: u64, message: &Indexed) -> Option<bool> {
         match self.context.filter_results {
             _ if message.audience.is_some_and(|group| group != self.context.group) => Some(false),
+            _ if self.skipped.contains(&(self.queue, offset)) => Some(false),
             None => self.context.tags.matches(message.tag),
             Some(results) if results.topic() == self.context.topic => results.of(self.queue, offset),
             Some(_) => None,

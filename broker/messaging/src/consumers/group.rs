@@ -5,6 +5,7 @@ use mainstay_record::Timestamp;
 use crate::consumers::retry::RetryPolicy;
 use crate::types::Revision;
 use crate::types::names::GroupName;
+use crate::users::UserName;
 
 /// Maximum number of unacknowledged messages of a consumer group in one queue. Above this limit, the queue delivers no
 /// new messages to the group.
@@ -56,6 +57,15 @@ impl DeliveryOrder {
     }
 }
 
+/// The optional settings of a consumer group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct GroupSettings {
+    /// Its consumers get no messages, and no error. They can still acknowledge and commit.
+    pub is_paused: bool,
+    /// Classic consumers must share the messages, and may not each read all of them.
+    pub rejects_broadcasting: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerGroup {
     pub name: GroupName,
@@ -67,4 +77,15 @@ pub struct ConsumerGroup {
     pub revision: Revision,
     /// When it was created, by the clock of the metadata group's log.
     pub created_at: Timestamp,
+    pub settings: GroupSettings,
+    /// The user whose quota counts the group.
+    pub owner: Option<UserName>,
+    pub was_updated: bool,
+}
+
+impl ConsumerGroup {
+    /// Whether only replicas at [`crate::FeatureLevel::CHANGES`] understand this group.
+    pub fn needs_changes(&self) -> bool {
+        self.was_updated || self.owner.is_some() || self.settings != GroupSettings::default()
+    }
 }

@@ -9,8 +9,7 @@
 use mainstay_planted::{Fault, planted};
 use mainstay_record::{RecordId, Timestamp};
 
-use crate::classic::{Pulled, TopicQueue};
-use crate::command::{Filter, QueuedDeadLetter, Resend};
+use crate::command::{QueuedDeadLetter, Resend};
 use crate::consumers::cursor::Cursor;
 use crate::consumers::delivery::Lease;
 use crate::consumers::group::RESEND_GROUP;
@@ -56,26 +55,6 @@ impl State {
             cursor.leases().range(from..).next().map_or(cursor.next().max(from), |(offset, _)| *offset)
         });
         Some(QueuedDeadLetter { offset: QueueOffset(offset), record: index.get(offset)?.body })
-    }
-
-    /// Like [`Self::pull`], without the messages that were resent to other consumer groups.
-    pub fn pull_for(
-        &self,
-        group: &GroupName,
-        queue: &TopicQueue,
-        from: QueueOffset,
-        filter: &Filter,
-        max: usize,
-    ) -> Option<Pulled> {
-        let mut pulled = self.pull(queue, from, filter, max)?;
-        let index = self.topics.get(&queue.topic)?.queues.get(queue.id.0 as usize)?;
-        // A gRPC consumer can pull with a group that does not exist.
-        let group = self.group(group.as_str()).map(|group| group.revision);
-        pulled.messages.retain(|queued| {
-            let audience = index.get(queued.offset.0).and_then(|message| message.audience);
-            audience.is_none() || audience == group
-        });
-        Some(pulled)
     }
 
     pub(crate) fn resend(

@@ -6,9 +6,11 @@ use mainstay_record::{RecordId, Timestamp};
 
 use crate::command::{QueueSelection, Receive};
 use crate::consumers::cursor::Cursor;
-use crate::consumers::delivery::{QueueReceive, ReceiveContext, Received, is_due};
+use crate::consumers::delivery::{QueueReceive, ReceiveContext, Received, Skipped, is_due};
 use crate::consumers::group::DeliveryOrder;
+use crate::consumers::moved::OtherQueues;
 use crate::features::FeatureLevel;
+use crate::outcome::Refusal;
 use crate::queues::index::QueueIndex;
 use crate::topics::TopicKind;
 use crate::types::message_group::stable_hash;
@@ -17,6 +19,8 @@ use crate::types::{QueueId, QueueOffset};
 
 /// Number of receives whose attempt ids are remembered.
 pub(crate) const MAX_ATTEMPTS: usize = 128;
+/// Number of messages that can be skipped ahead of a consumer group in one topic.
+pub(crate) const MAX_SKIPPED: usize = 1024;
 
 impl Receive {
     /// The hash by which a repetition of this receive is recognised. `None` without an attempt id.
@@ -72,6 +76,8 @@ pub(crate) struct Subscription {
     /// The latest receives with an attempt id: its hash, and the token of the receive. Used for FIFO consumer groups
     /// only.
     attempts: VecDeque<(u64, DeliveryToken)>,
+    /// Entries stay after the group has passed them, until the next skip or trim.
+    skipped: Skipped,
 }
 
 impl Subscription {
@@ -82,7 +88,7 @@ impl Subscription {
         start: impl Fn(&QueueIndex) -> u64,
     ) -> Self {
         let cursors = queues.iter().map(|index| Cursor::new(order, start(index))).collect();
-        Self { cursors, next_queue: 0, attempts: VecDeque::new() }
+        Self { cursors, next_queue: 0, attempts: VecDeque::new(), skipped: Skipped::new() }
     }
 
     /// Restores a subscription from a snapshot.
@@ -90,8 +96,55 @@ impl Subscription {
         cursors: Vec<Cursor>,
         next_queue: u32,
         attempts: VecDeque<(u64, DeliveryToken)>,
+        skipped: Skipped,
     ) -> Self {
-        Self { cursors, next_queue, attempts }
+        Self { cursors, next_queue, attempts, skipped }
+    }
+
+    /// Adds cursors for the new ones among `queues`.
+    pub(crate) fn add_queues(&mut self, order: DeliveryOrder, queues: &[QueueIndex]) {
+        let new = queues.iter().skip(self.cursors.len());
+        self.cursors.extend(new.map(|index| Cursor::new(order, index.start())));
+    }
+
+    pub(crate) fn reorder(&mut self, order: DeliveryOrder, queues: &[QueueIndex]) {
+        self.attempts.clear();
+        self.cursors.iter_mut().zip(queues).for_each(|(cursor, index)| cursor.reorder(order, index));
+    }
+
+    /// Settles a message that is in flight, or notes an undelivered one.
+    pub(crate) fn skip(
+        &mut self,
+        queues: &[QueueIndex],
+        queue: QueueId,
+        offset: QueueOffset,
+    ) -> Result<(), Refusal> {
+        let found = self.cursors.get_mut(queue.0 as usize).zip(queues.get(queue.0 as usize));
+        if found.is_some_and(|(cursor, index)| cursor.settle_in_flight(index, offset.0)) {
+            return Ok(());
+        }
+        let is_undelivered = |(queue, offset): &(QueueId, u64)| {
+            let found = self.cursors.get(queue.0 as usize).zip(queues.get(queue.0 as usize));
+            found.is_some_and(|(cursor, index)| cursor.is_undelivered(index, *offset))
+        };
+        if !is_undelivered(&(queue, offset.0)) {
+            return Err(Refusal::AlreadySettled(offset));
+        }
+        if self.skipped.iter().filter(|skipped| is_undelivered(skipped)).count() >= MAX_SKIPPED {
+            return Err(Refusal::TooManySkipped);
+        }
+        self.skipped.retain(is_undelivered);
+        self.skipped.insert((queue, offset.0));
+        Ok(())
+    }
+
+    pub(crate) const fn skipped(&self) -> &Skipped {
+        &self.skipped
+    }
+
+    /// Forgets the skips in a queue that is reset to an earlier offset, so that the consumer group gets all of its messages.
+    pub(crate) fn forget_skipped(&mut self, queue: QueueId) {
+        self.skipped.retain(|(other, _)| *other != queue);
     }
 
     pub(crate) fn cursors(&self) -> &[Cursor] {
@@ -119,6 +172,10 @@ impl Subscription {
         for (cursor, index) in self.cursors.iter_mut().zip(queues) {
             cursor.trim(index);
         }
+        let is_kept = |(queue, offset): &(QueueId, u64)| {
+            queues.get(queue.0 as usize).is_some_and(|index| index.start() <= *offset)
+        };
+        self.skipped.retain(is_kept);
     }
 
     pub(crate) fn next_due(&self, now: Timestamp) -> Option<Timestamp> {
@@ -215,10 +272,15 @@ impl Subscription {
         received: &mut Received,
         act: impl FnOnce(&mut Cursor, &mut QueueReceive<'_>),
     ) {
-        if let (Some(cursor), Some(index)) =
-            (self.cursors.get_mut(queue as usize), queues.get(queue as usize))
+        if let (Some((before, [cursor, after @ ..])), Some(index)) =
+            (self.cursors.split_at_mut_checked(queue as usize), queues.get(queue as usize))
         {
-            act(cursor, &mut QueueReceive { queue: QueueId(queue), index, context, received });
+            let (others, skipped) =
+                (OtherQueues::new(context.moved_through, queues, before, after), &self.skipped);
+            act(
+                cursor,
+                &mut QueueReceive { queue: QueueId(queue), index, context, received, others, skipped },
+            );
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Each consumer group has a dead-letter queue, a topic that only the broker creates.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use mainstay_record::{GroupId, RecordId, Timestamp};
@@ -12,7 +13,7 @@ use crate::consumers::subscription::Subscription;
 use crate::features::FeatureLevel;
 use crate::outcome::{Outcome, Refusal};
 use crate::queues::index::QueueIndex;
-use crate::queues::tags::TagTable;
+use crate::quota::UserQuota;
 use crate::state::{CreatedAt, GroupState, State, TopicState};
 use crate::topics::{QueueCount, Topic, TopicKind};
 use crate::types::Revision;
@@ -31,14 +32,16 @@ impl State {
             return Err(Refusal::DerivedTopic(create.name.clone()));
         }
         if let Some(TopicState { topic, .. }) = self.topics.get(&create.name) {
-            if topic.kind == create.kind && topic.queues == create.queues {
+            if (topic.kind, topic.queues, &topic.settings) == (create.kind, create.queues, &create.settings) {
                 return Ok(Outcome::TopicCreated { created: false });
             }
-            return Err(Refusal::TopicExistsDifferently { existing: topic.clone() });
+            return Err(Refusal::TopicExistsDifferently { existing: Box::new(topic.clone()) });
         }
+        let CreateTopic { name, kind, queues, settings, owner } = create.clone();
+        let owners = self.topics.values().map(|state| &state.topic.owner);
+        self.require_quota(owner.as_ref(), "topics", |quota| quota.topics, owners)?;
         let revision = self.next_version();
-        let CreateTopic { name, kind, queues } = create.clone();
-        self.insert_topic(Topic { name, kind, queues, revision });
+        self.insert_topic(Topic { settings, owner, ..Topic::new(name, kind, queues, revision) });
         Ok(Outcome::TopicCreated { created: true })
     }
 
@@ -55,13 +58,9 @@ impl State {
     }
 
     pub(crate) fn insert_topic(&mut self, topic: Topic) {
-        let queues = topic.queues_in(self.broker_group, self.initial_groups);
-        let state = TopicState {
-            queues: vec![QueueIndex::beginning_at(self.offsets.begin_topic(&topic.name)); queues as usize],
-            tags: TagTable::default(),
-            subscriptions: foldhash::HashMap::default(),
-            topic,
-        };
+        let count = topic.readable_queues_in(self.broker_group, self.initial_groups);
+        let queues = vec![QueueIndex::beginning_at(self.offsets.begin_topic(&topic.name)); count as usize];
+        let state = TopicState::new(topic, queues);
         self.topic_names.insert(state.topic.revision, state.topic.name.clone());
         self.topics.insert(state.topic.name.clone(), state);
     }
@@ -82,12 +81,8 @@ impl State {
     /// The dead-letter queue of a consumer group. It has one queue in each broker group, and the revision of the
     /// consumer group.
     fn dead_letter_topic(&self, group: &GroupName, revision: Revision) -> Topic {
-        Topic {
-            name: TopicName::dead_letter_queue_of(group),
-            kind: TopicKind::Normal,
-            queues: QueueCount::clamped(self.initial_groups),
-            revision,
-        }
+        let queues = QueueCount::clamped(self.initial_groups);
+        Topic::new(TopicName::dead_letter_queue_of(group), TopicKind::Normal, queues, revision)
     }
 
     pub(crate) fn create_group(
@@ -101,22 +96,52 @@ impl State {
         if let Some(GroupState { group, auto_created: is_auto_created, .. }) =
             self.groups.get_mut(&create.name)
         {
-            let CreateGroup { name: _, start, order, max_attempts, retry } = create;
+            let CreateGroup { name: _, start, order, max_attempts, retry, settings, owner: _ } = create;
             if (group.start, group.order, group.max_attempts) == (*start, *order, *max_attempts)
-                && group.retry == *retry
+                && (&group.retry, group.settings) == (retry, *settings)
             {
                 *is_auto_created &= auto_created;
                 return Ok(Outcome::GroupCreated { created: false });
             }
-            return Err(Refusal::GroupExistsDifferently { existing: group.clone() });
+            return Err(Refusal::GroupExistsDifferently { existing: Box::new(group.clone()) });
         }
+        let CreateGroup { name, start, order, max_attempts, retry, settings, owner } = create.clone();
+        let owners = self.groups.values().map(|state| &state.group.owner);
+        self.require_quota(owner.as_ref(), "consumer groups", |quota| quota.groups, owners)?;
         let revision = self.next_version();
-        let CreateGroup { name, start, order, max_attempts, retry } = create.clone();
         self.insert_topic(self.dead_letter_topic(&name, revision));
-        let group = ConsumerGroup { name, start, order, max_attempts, retry, revision, created_at: now };
+        let group = ConsumerGroup {
+            name,
+            start,
+            order,
+            max_attempts,
+            retry,
+            revision,
+            created_at: now,
+            settings,
+            owner,
+            was_updated: false,
+        };
         let created = CreatedAt::Record(record);
         self.groups.insert(group.name.clone(), GroupState { group, created, auto_created });
         Ok(Outcome::GroupCreated { created: true })
+    }
+
+    /// Refuses another topic or consumer group of a user that has as many as its quota allows. `owners` are those of
+    /// the existing ones.
+    fn require_quota<'a>(
+        &self,
+        user: Option<&UserName>,
+        kind: &'static str,
+        limit: fn(&UserQuota) -> Option<NonZeroU32>,
+        owners: impl Iterator<Item = &'a Option<UserName>>,
+    ) -> Result<(), Refusal> {
+        let Some(user) = user.and_then(|name| self.users.get(name)) else { return Ok(()) };
+        let Some(max) = limit(&user.quota) else { return Ok(()) };
+        if owners.flatten().filter(|owner| **owner == user.name).count() < max.get() as usize {
+            return Ok(());
+        }
+        Err(Refusal::OverQuota { user: user.name.clone(), kind, max: max.get() })
     }
 
     /// Consumer groups that the broker created when they were first used. The broker deletes them once they are unused.
@@ -169,14 +194,14 @@ impl State {
     pub(crate) fn create_user(&mut self, create: &CreateUser) -> Result<Outcome, Refusal> {
         self.require_metadata_group()?;
         if let Some(user) = self.users.get(&create.name) {
-            if user.secret == create.secret && user.rights == create.rights {
+            if user.secret == create.secret && user.rights == create.rights && user.quota == create.quota {
                 return Ok(Outcome::UserCreated { created: false });
             }
             return Err(Refusal::UserExistsDifferently(create.name.clone()));
         }
         let revision = self.next_version();
-        let CreateUser { name, secret, rights } = create.clone();
-        self.users.insert(name.clone(), User { name, secret, rights, revision });
+        let CreateUser { name, secret, rights, quota } = create.clone();
+        self.users.insert(name.clone(), User { name, secret, rights, quota, revision });
         Ok(Outcome::UserCreated { created: true })
     }
 
@@ -192,6 +217,7 @@ impl State {
         if let Some(rights) = &change.rights {
             changed.rights = rights.clone();
         }
+        changed.quota = change.quota.unwrap_or(user.quota);
         if changed != *user {
             changed.revision = self.next_version();
             self.users.insert(change.name.clone(), changed);
@@ -225,11 +251,11 @@ impl State {
         Ok(Outcome::VersionRaised { raised })
     }
 
-    fn require_metadata_group(&self) -> Result<(), Refusal> {
+    pub(super) fn require_metadata_group(&self) -> Result<(), Refusal> {
         if self.broker_group == GroupId::METADATA { Ok(()) } else { Err(Refusal::NotMetadataGroup) }
     }
 
-    fn next_version(&mut self) -> Revision {
+    pub(super) fn next_version(&mut self) -> Revision {
         self.version = Revision(self.version.0 + 1);
         self.version
     }

@@ -7,11 +7,14 @@
 //! promotion may lose the latest changes, so each new epoch starts above all versions of earlier epochs.
 
 mod commands;
+pub(crate) mod retired;
 mod sync;
+mod update;
 
 use std::collections::BTreeSet;
 
 use crate::consumers::group::ConsumerGroup;
+use crate::quota::UserQuota;
 use crate::topics::Topic;
 use crate::types::Revision;
 use crate::types::names::{GroupName, TopicName};
@@ -40,6 +43,14 @@ impl Metadata {
     pub fn user(&self, name: &str) -> Option<&User> {
         let at = self.users.binary_search_by(|user| user.name.as_str().cmp(name)).ok()?;
         self.users.get(at)
+    }
+
+    /// Whether only replicas at [`crate::FeatureLevel::CHANGES`] understand this metadata. Others would take a changed
+    /// topic for a new one, and delete its messages.
+    pub fn needs_changes(&self) -> bool {
+        self.topics.iter().any(Topic::needs_changes)
+            || self.groups.iter().any(ConsumerGroup::needs_changes)
+            || self.users.iter().any(|user| user.quota != UserQuota::default())
     }
 
     /// Whether every topic has a revision of its own.

@@ -2,8 +2,12 @@
 //!
 //! Applied to the version that they start from, changes have the same result as the whole new version. Applied to any
 //! other version, changes have no effect.
+//!
+//! A topic or consumer group that keeps its name and its revision is updated in place. With another revision, it was
+//! deleted and created again.
 
-use mainstay_record::GroupId;
+use mainstay_planted::{Fault, planted};
+use mainstay_record::{GroupId, RecordId};
 
 use super::{Metadata, MetadataChanges};
 use crate::consumers::group::ConsumerGroup;
@@ -14,52 +18,75 @@ use crate::types::Revision;
 use crate::types::names::{GroupName, TopicName};
 
 impl State {
-    pub(crate) fn sync_metadata(&mut self, metadata: &Metadata) -> Result<Outcome, Refusal> {
+    pub(crate) fn sync_metadata(
+        &mut self,
+        record: RecordId,
+        metadata: &Metadata,
+    ) -> Result<Outcome, Refusal> {
         if self.broker_group == GroupId::METADATA {
             return Err(Refusal::IsMetadataGroup);
         }
         if metadata.version <= self.version || !metadata.has_unique_revisions() {
             return Ok(Outcome::Synced { applied: false });
         }
-        self.sync_topics(&metadata.topics);
+        self.sync_topics(record, &metadata.topics);
         self.sync_groups(&metadata.groups);
         self.users = metadata.users.iter().map(|user| (user.name.clone(), user.clone())).collect();
         self.version = metadata.version;
         Ok(Outcome::Synced { applied: true })
     }
 
-    fn sync_topics(&mut self, topics: &[Topic]) {
-        let kept: foldhash::HashMap<&TopicName, &Topic> =
-            topics.iter().map(|topic| (&topic.name, topic)).collect();
-        let deleted = self.topics.iter().filter(|(name, state)| kept.get(name) != Some(&&state.topic));
-        let deleted: Vec<TopicName> = deleted.map(|(name, _)| name.clone()).collect();
-        for name in deleted {
-            self.remove_topic(&name);
-        }
-        for topic in topics {
-            if !self.topics.contains_key(&topic.name) {
-                self.insert_topic(topic.clone());
-            }
-        }
+    fn sync_topics(&mut self, record: RecordId, topics: &[Topic]) {
+        let kept: foldhash::HashSet<&TopicName> = topics.iter().map(|topic| &topic.name).collect();
+        let deleted: Vec<TopicName> =
+            self.topics.keys().filter(|name| !kept.contains(name)).cloned().collect();
+        let new = topics.iter().filter(|topic| self.topic(topic.name.as_str()) != Some(topic));
+        self.take_topics(record, &deleted, &new.cloned().collect::<Vec<_>>());
     }
 
     fn sync_groups(&mut self, groups: &[ConsumerGroup]) {
-        let kept: foldhash::HashMap<&GroupName, &ConsumerGroup> =
-            groups.iter().map(|group| (&group.name, group)).collect();
-        let deleted: Vec<Revision> = self
-            .groups
-            .extract_if(|name, state| kept.get(name) != Some(&&state.group))
-            .map(|(_, state)| state.group.revision)
-            .collect();
-        for revision in deleted {
-            self.remove_subscriptions(revision);
-        }
-        for group in groups {
-            self.groups.entry(group.name.clone()).or_insert_with(|| GroupState::synced(group));
-        }
+        let kept: foldhash::HashSet<&GroupName> = groups.iter().map(|group| &group.name).collect();
+        let deleted: Vec<GroupName> =
+            self.groups.keys().filter(|name| !kept.contains(name)).cloned().collect();
+        let new = groups.iter().filter(|group| self.group(group.name.as_str()) != Some(group));
+        self.take_groups(&deleted, &new.cloned().collect::<Vec<_>>());
     }
 
-    pub(crate) fn change_metadata(&mut self, changes: &MetadataChanges) -> Result<Outcome, Refusal> {
+    /// Whether a definition with the revision `new` updates the one of the same name, or replaces it.
+    fn is_update(&self, existing: Option<Revision>, new: Revision) -> bool {
+        self.features.changes_in_place() && existing == Some(new) && !planted(Fault::ReplaceUpdated)
+    }
+
+    fn take_topics(&mut self, record: RecordId, deleted: &[TopicName], new: &[Topic]) {
+        let (updated, created): (Vec<&Topic>, Vec<&Topic>) = new.iter().partition(|topic| {
+            self.is_update(self.topic(topic.name.as_str()).map(|old| old.revision), topic.revision)
+        });
+        // A new topic may have the revision of a replaced one, so all removals come first.
+        for name in deleted.iter().chain(created.iter().map(|topic| &topic.name)) {
+            self.remove_topic(name);
+        }
+        created.into_iter().for_each(|topic| self.insert_topic(topic.clone()));
+        updated.into_iter().for_each(|topic| self.replace_topic(record, topic.clone()));
+    }
+
+    fn take_groups(&mut self, deleted: &[GroupName], new: &[ConsumerGroup]) {
+        let (updated, created): (Vec<&ConsumerGroup>, Vec<&ConsumerGroup>) = new.iter().partition(|group| {
+            self.is_update(self.group(group.name.as_str()).map(|old| old.revision), group.revision)
+        });
+        for name in deleted.iter().chain(created.iter().map(|group| &group.name)) {
+            if let Some(GroupState { group, .. }) = self.groups.remove(name) {
+                self.remove_subscriptions(group.revision);
+            }
+        }
+        self.groups.extend(created.into_iter().map(|group| (group.name.clone(), GroupState::synced(group))));
+        updated.into_iter().for_each(|group| self.replace_group(group.clone()));
+    }
+
+    pub(crate) fn change_metadata(
+        &mut self,
+        record: RecordId,
+        changes: &MetadataChanges,
+    ) -> Result<Outcome, Refusal> {
         if self.broker_group == GroupId::METADATA {
             return Err(Refusal::IsMetadataGroup);
         }
@@ -67,23 +94,8 @@ impl State {
         if !follows || !changes.new.has_unique_revisions() || self.reuses_revision(changes) {
             return Ok(Outcome::Synced { applied: false });
         }
-        // A new topic may have the revision of a replaced one, so all removals come first.
-        let replaced = changes.new.topics.iter().map(|topic| &topic.name);
-        for name in changes.deleted_topics.iter().chain(replaced) {
-            self.remove_topic(name);
-        }
-        for topic in &changes.new.topics {
-            self.insert_topic(topic.clone());
-        }
-        let replaced = changes.new.groups.iter().map(|group| &group.name);
-        for name in changes.deleted_groups.iter().chain(replaced) {
-            if let Some(GroupState { group, .. }) = self.groups.remove(name) {
-                self.remove_subscriptions(group.revision);
-            }
-        }
-        for group in &changes.new.groups {
-            self.groups.insert(group.name.clone(), GroupState::synced(group));
-        }
+        self.take_topics(record, &changes.deleted_topics, &changes.new.topics);
+        self.take_groups(&changes.deleted_groups, &changes.new.groups);
         for name in &changes.deleted_users {
             self.users.remove(name);
         }

@@ -39,7 +39,7 @@ impl State {
 
     /// Whether the queue still has the first message that it ever had.
     pub(crate) fn is_untrimmed(&self, topic: &TopicName, index: &QueueIndex) -> bool {
-        index.start() == self.offsets.first.get(topic).copied().unwrap_or(0)
+        index.start() == self.offsets.first_of(topic)
     }
 
     pub(crate) fn add_seam(&mut self, record: RecordId, at: Timestamp) {

@@ -63,6 +63,11 @@ impl OffsetHistory {
         first
     }
 
+    /// The first offset that the queues of an existing topic have had.
+    pub(crate) fn first_of(&self, name: &TopicName) -> u64 {
+        self.first.get(name).copied().unwrap_or(0)
+    }
+
     pub(crate) fn remove_group(&mut self, group: Revision) {
         self.resets.retain(|queue| queue.group != group);
     }

@@ -81,11 +81,6 @@ impl QueueIndex {
         QueueOffset(offset)
     }
 
-    /// Deletes the messages of batches up to `through`, and returns their number.
-    pub(crate) fn trim(&mut self, through: LogIndex, tags: &mut TagTable) -> u64 {
-        self.trim_to(self.first_after_batch(through), tags)
-    }
-
     /// Deletes the messages before `start`, and returns their number.
     pub(crate) fn trim_to(&mut self, start: u64, tags: &mut TagTable) -> u64 {
         let before = self.start();

@@ -12,6 +12,7 @@ use crate::queues::tags::TagId;
 use crate::scheduled::delayed::DelayedMessage;
 use crate::scheduled::half_messages::Half;
 use crate::state::{State, TopicState, find_topic_mut, unknown_queue};
+use crate::topics::TopicPermission;
 use crate::types::message_group::MessageGroup;
 
 impl State {
@@ -21,7 +22,8 @@ impl State {
         now: Timestamp,
         header: &PublishHeader<'_>,
     ) -> Result<Outcome, Refusal> {
-        let TopicState { topic, queues, tags, .. } = find_topic_mut(&mut self.topics, header.topic)?;
+        let TopicState { topic, queues, tags, sizes, moved_through, .. } =
+            find_topic_mut(&mut self.topics, header.topic)?;
         if header.classic.is_none() && topic.name.is_derived() {
             return Err(Refusal::DerivedTopic(topic.name.clone()));
         }
@@ -47,6 +49,9 @@ impl State {
                 duplicate: true,
             });
         }
+        if topic.settings.permission == TopicPermission::ReadOnly {
+            return Err(Refusal::ReadOnly(topic.name.clone()));
+        }
         let tag = match header.tag {
             None => TagId::NONE,
             Some(tag) => match tags.intern(tag) {
@@ -55,6 +60,16 @@ impl State {
                 None => return Err(Refusal::TooManyTags { topic: topic.name.clone() }),
             },
         };
+        if self.features.changes_in_place() {
+            sizes.add(record.index, header.body_bytes, topic.settings.retention.max_bytes);
+        }
+        // The leader may have chosen the queue just before the number of queues changed.
+        if let (Some(_), None, MessageKindRef::Fifo { message_group }) =
+            (*moved_through, header.classic, header.kind)
+            && topic.queue_for(message_group, self.initial_groups).1 != header.queue
+        {
+            *moved_through = Some(record);
+        }
         let target = match header.kind {
             MessageKindRef::Delay { deliver_at }
                 if deliver_at > now || self.features.releases_by_time_of_day() =>

@@ -6,6 +6,8 @@
 //! exception for the newest segment while disks or memory are too full for new messages.
 
 pub(crate) mod copy_forward;
+pub(crate) mod sizes;
+mod topic;
 pub(crate) mod trim;
 
 use mainstay_record::{LogIndex, Timestamp};

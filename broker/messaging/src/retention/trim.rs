@@ -14,46 +14,31 @@ use crate::types::names::TopicName;
 
 impl State {
     pub(crate) fn trim(&mut self, through: LogIndex) -> Outcome {
-        let mut messages = 0;
         let through = if planted(Fault::TrimOneTooMany) { through.next() } else { through };
-        for TopicState { queues, tags, subscriptions, .. } in self.topics.values_mut() {
-            let trimmed: u64 = queues.iter_mut().map(|index| index.trim(through, tags)).sum();
-            if trimmed > 0 {
-                subscriptions.values_mut().for_each(|subscription| subscription.trim(queues));
-            }
-            messages += trimmed;
-        }
-        Outcome::Trimmed { messages }
+        let trim = |topic: &mut TopicState| {
+            let starts: Vec<u64> =
+                topic.queues.iter().map(|index| index.first_after_batch(through)).collect();
+            trim_to(topic, &starts)
+        };
+        let topics = self.topics.values_mut().filter(|topic| has_brokers_age(topic));
+        Outcome::Trimmed { messages: topics.map(trim).sum() }
     }
 
     /// Deletes only messages that all consumer groups of the topic have consumed.
     pub(crate) fn trim_consumed(&mut self, through: LogIndex) -> Outcome {
-        let mut messages = 0;
-        for topic in self.topics.values_mut() {
-            let starts = consumed_through(topic, through);
-            let queues = topic.queues.iter_mut().zip(starts);
-            let trimmed: u64 = queues.map(|(index, start)| index.trim_to(start, &mut topic.tags)).sum();
-            if trimmed > 0 {
-                let queues = &topic.queues;
-                topic.subscriptions.values_mut().for_each(|subscription| subscription.trim(queues));
-            }
-            messages += trimmed;
-        }
-        Outcome::Trimmed { messages }
+        let trim = |topic: &mut TopicState| trim_to(topic, &consumed_through(topic, through));
+        Outcome::Trimmed { messages: self.topics.values_mut().map(trim).sum() }
     }
 
     /// Whether [`crate::Command::TrimConsumed`] would delete any messages.
     pub fn trims_consumed(&self, through: LogIndex) -> bool {
-        let trims = |topic: &TopicState| {
-            let mut queues = topic.queues.iter().zip(consumed_through(topic, through));
-            queues.any(|(index, start)| start > index.start())
-        };
-        self.topics.values().any(trims)
+        self.topics.values().any(|topic| trims_to(topic, &consumed_through(topic, through)))
     }
 
     /// Whether [`crate::Command::Trim`] would delete any messages. The cost grows with the number of queues.
     pub fn trims(&self, through: LogIndex) -> bool {
-        let queues = self.topics.values().flat_map(|topic| &topic.queues);
+        let queues =
+            self.topics.values().filter(|topic| has_brokers_age(topic)).flat_map(|topic| &topic.queues);
         queues
             .into_iter()
             .any(|index| index.get(index.start()).is_some_and(|oldest| oldest.record.index <= through))
@@ -94,8 +79,28 @@ impl State {
     }
 }
 
+const fn has_brokers_age(topic: &TopicState) -> bool {
+    topic.topic.settings.retention.max_age_ms.is_none()
+}
+
+/// Deletes the messages before the offsets `starts`, one for each queue, and returns their number.
+pub(super) fn trim_to(topic: &mut TopicState, starts: &[u64]) -> u64 {
+    let TopicState { queues, tags, subscriptions, sizes, .. } = topic;
+    let trimmed = queues.iter_mut().zip(starts).map(|(index, start)| index.trim_to(*start, tags)).sum();
+    if trimmed > 0 {
+        subscriptions.values_mut().for_each(|subscription| subscription.trim(queues));
+        sizes.trim(queues.iter().filter_map(|index| Some(index.get(index.start())?.record.index)).min());
+    }
+    trimmed
+}
+
+/// Whether [`trim_to`] would delete any messages.
+pub(super) fn trims_to(topic: &TopicState, starts: &[u64]) -> bool {
+    topic.queues.iter().zip(starts).any(|(index, start)| *start > index.start())
+}
+
 /// The first offset of each queue after trimming the consumed messages in batches up to `through`.
-fn consumed_through(topic: &TopicState, through: LogIndex) -> Vec<u64> {
+pub(super) fn consumed_through(topic: &TopicState, through: LogIndex) -> Vec<u64> {
     let start = |(queue, index): (usize, &QueueIndex)| {
         let cursors =
             topic.subscriptions.values().filter_map(|subscription| subscription.cursors().get(queue));

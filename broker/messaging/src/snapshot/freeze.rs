@@ -7,7 +7,7 @@ use mainstay_planted::{Fault, planted};
 use mainstay_record::GroupId;
 
 use super::frame::{PART_BYTES, PartWriter};
-use super::item::{Header, Item, Totals};
+use super::item::{Header, Item, TopicDetails, Totals};
 use crate::consumers::cursor::Cursor;
 use crate::features::FeatureLevel;
 use crate::state::{State, TopicState};
@@ -44,7 +44,8 @@ impl State {
         let mut topics: Vec<_> = self.topics.values().collect();
         topics.sort_unstable_by(|a, b| a.topic.name.cmp(&b.topic.name));
         for topic in topics {
-            freeze_topic(topic, &mut items);
+            let share = topic.topic.readable_queues_in(self.broker_group, self.initial_groups);
+            freeze_topic(topic, share, &mut items);
         }
         self.freeze_scheduled(&mut items);
         items.extend(self.copies.iter().map(|(first, now, topic)| Item::Copy(first, now, topic)));
@@ -80,8 +81,17 @@ impl State {
     }
 }
 
-fn freeze_topic(state: &TopicState, items: &mut Vec<Item>) {
+/// `share` is the number of queues that follows from the definition of the topic.
+fn freeze_topic(state: &TopicState, share: u32, items: &mut Vec<Item>) {
     items.push(Item::Topic(Box::new(state.topic.clone())));
+    let (queues, moved_through) = (state.queues.len() as u32, state.moved_through);
+    if queues != share || moved_through.is_some() || !state.sizes.is_empty() {
+        items.push(Item::TopicDetails(Box::new(TopicDetails {
+            queues,
+            moved_through,
+            sizes: state.sizes.clone(),
+        })));
+    }
     items.extend(state.tags.parts().iter().cloned().map(Item::Tags));
     for index in &state.queues {
         items.push(Item::Queue(index.end()));
@@ -103,6 +113,9 @@ fn freeze_topic(state: &TopicState, items: &mut Vec<Item>) {
         };
         items
             .extend(cursors.map(|cursor| Item::Cursor(cursor.next(), leases(cursor), locked_groups(cursor))));
+        if !subscription.skipped().is_empty() {
+            items.push(Item::Skipped(subscription.skipped().clone()));
+        }
     }
 }
 

@@ -5,7 +5,8 @@
 //! 1. the header, and the feature level if it is not the first
 //! 2. users by name
 //! 3. consumer groups by name, each followed by a marker if it was created automatically, and by its classic consumers
-//! 4. topics by name, each with its tags, its queues with their chunks, and its subscriptions with their cursors
+//! 4. topics by name, each with its details, its tags, its queues with their chunks, and its subscriptions with their
+//!    cursors and skipped messages
 //! 5. delayed and half messages
 //! 6. ended transactions and recent message ids
 //! 7. the original records of copied messages
@@ -21,13 +22,14 @@ use super::scheduled::{self, put_record, record};
 use crate::classic::{self, ClassicGroup};
 use crate::codec;
 use crate::codec::fields::{DecodeError, Reader, WriteFields};
-use crate::consumers::delivery::{Lease, Leases};
+use crate::consumers::delivery::{Lease, Leases, Skipped};
 use crate::consumers::subscription::MAX_ATTEMPTS;
 use crate::features::FeatureLevel;
 use crate::offsets::codec::HistoryEntry;
 use crate::queues::chunk::Chunk;
 use crate::queues::deduplication::{DeduplicationKey, StoredTarget};
 use crate::queues::tags::TagTexts;
+use crate::retention::sizes::TopicSizes;
 use crate::scheduled::delayed::DelayedMessage;
 use crate::scheduled::half_messages::{ByRecord, TransactionEnd};
 use crate::state::{CreatedAt, GroupState};
@@ -55,6 +57,8 @@ pub(super) const COPY: u8 = 42;
 pub(super) const AUTO_CREATED: u8 = 43;
 pub(super) const CLASSIC: u8 = 44;
 pub(super) const OFFSET_HISTORY: u8 = 45;
+pub(super) const TOPIC_DETAILS: u8 = 46;
+pub(super) const SKIPPED: u8 = 47;
 
 /// The highest bit of the attempt of a lease.
 const NOT_COUNTED: u32 = 1 << 31;
@@ -67,6 +71,7 @@ pub(super) enum Item {
     Group(Box<GroupState>),
     Classic(Arc<ClassicGroup>),
     Topic(Box<Topic>),
+    TopicDetails(Box<TopicDetails>),
     /// One item per tag number.
     Tags(Arc<TagTexts>),
     /// The offset after the newest message.
@@ -76,6 +81,8 @@ pub(super) enum Item {
     Subscription(Revision, u32, Vec<(u64, DeliveryToken)>),
     /// The next offset, the leases, and the locked message groups.
     Cursor(u64, Arc<Leases>, Vec<(MessageGroup, u64)>),
+    /// One item per message.
+    Skipped(Skipped),
     /// One item per message.
     Delayed(Arc<Vec<DelayedMessage>>),
     /// One item per message.
@@ -95,6 +102,15 @@ pub(super) struct Header {
     pub(super) group: GroupId,
     pub(super) groups: u32,
     pub(super) version: Revision,
+}
+
+/// The parts of a topic that exist from [`FeatureLevel::CHANGES`] on.
+#[derive(Debug)]
+pub(super) struct TopicDetails {
+    /// Including retired ones.
+    pub(super) queues: u32,
+    pub(super) moved_through: Option<RecordId>,
+    pub(super) sizes: TopicSizes,
 }
 
 /// Numbers of items. They reveal missing items that no other check would notice.
@@ -140,6 +156,20 @@ impl Item {
             Self::Topic(topic) => {
                 out.put_u8(TOPIC);
                 codec::put_topic(topic, out);
+            }
+            Self::TopicDetails(details) => {
+                out.put_u8(TOPIC_DETAILS);
+                out.put_u32_le(details.queues);
+                out.put_u8(details.moved_through.is_some().into());
+                details.moved_through.into_iter().for_each(|record| put_record(record, out));
+                details.sizes.encode(out);
+            }
+            Self::Skipped(skipped) => {
+                for (queue, offset) in skipped {
+                    out.put_u8(SKIPPED);
+                    out.put_u32_le(queue.0);
+                    out.put_u64_le(*offset);
+                }
             }
             Self::Tags(texts) => {
                 for text in texts.iter() {
@@ -234,6 +264,14 @@ pub(super) fn group(input: &mut Reader<'_>) -> Result<GroupState, DecodeError> {
 
 pub(super) fn topic(input: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     codec::topic(input)
+}
+
+pub(super) fn topic_details(input: &mut Reader<'_>) -> Result<TopicDetails, DecodeError> {
+    Ok(TopicDetails {
+        queues: input.u32_le("number of queues")?,
+        moved_through: input.optional("record", record)?,
+        sizes: TopicSizes::decode(input)?,
+    })
 }
 
 pub(super) fn totals(input: &mut Reader<'_>) -> Result<Totals, DecodeError> {

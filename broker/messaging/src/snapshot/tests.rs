@@ -62,6 +62,9 @@ fn group(name: &str) -> Item {
         retry: RetryPolicy::default(),
         revision: Revision(1),
         created_at: Timestamp(5),
+        owner: None,
+        settings: Default::default(),
+        was_updated: false,
     };
     Item::Group(Box::new(GroupState { group, created: CreatedAt::Time(Timestamp(5)), auto_created: false }))
 }
@@ -72,6 +75,7 @@ fn user(name: &str) -> Item {
         secret: UserSecret::new("long-enough").unwrap(),
         rights: Rights::granted(vec!["publish:topic:t*".parse().unwrap()]).unwrap(),
         revision: Revision(1),
+        quota: Default::default(),
     }))
 }
 
@@ -81,6 +85,9 @@ fn topic(name: &str) -> Item {
         kind: TopicKind::Normal,
         queues: QueueCount::new(2).unwrap(),
         revision: Revision(2),
+        history: None,
+        owner: None,
+        settings: Default::default(),
     }))
 }
 
@@ -287,13 +294,15 @@ fn state_with_messages() -> State {
         at += 1;
         state.apply(RecordId { index: LogIndex(at), slot: 0 }, Timestamp(at), &command)
     };
-    apply(Command::CreateTopic(CreateTopic { name: topic.clone(), kind: TopicKind::Mixed, queues }));
+    apply(Command::CreateTopic(CreateTopic::new(topic.clone(), TopicKind::Mixed, queues)));
     apply(Command::CreateGroup(CreateGroup {
         name: group.clone(),
         start: StartPosition::Latest,
         order: DeliveryOrder::Fifo,
         max_attempts: 1,
         retry: RetryPolicy::default(),
+        owner: None,
+        settings: Default::default(),
     }));
     let mut publish = |queue, tag: Option<&str>, kind| {
         apply(Command::Publish(Publish {

@@ -104,6 +104,17 @@ pub(super) fn observe(
                 }
             }
         }
+        Command::Skip(skip) => {
+            let place = (&skip.queue.topic, skip.queue.id, skip.offset);
+            for (position, trace) in of_group(all, &skip.group) {
+                if entries
+                    .get(position)
+                    .is_some_and(|entry| (&entry.topic, entry.queue, entry.offset) == place)
+                {
+                    trace.requests.push((record, at, TracedRequest::Reset { behind: true }, String::new()));
+                }
+            }
+        }
         Command::Receive(receive) => {
             let moved_to_dead_letters = |entry: &QueueEntry| {
                 entry.record == record && entry.topic.dead_letter_group().as_ref() == Some(&receive.group)

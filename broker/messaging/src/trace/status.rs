@@ -27,7 +27,7 @@ pub enum DeliveryStatus {
         attempt: u32,
         until: Timestamp,
     },
-    /// Acknowledged, moved to the dead-letter queue, or skipped by a filter.
+    /// Acknowledged, moved to the dead-letter queue, or skipped by a filter or an administrator.
     Settled,
 }
 
@@ -110,6 +110,9 @@ impl State {
                         attempt: lease.attempt,
                         until: lease.expires_at,
                     },
+                    None if subscription.skipped().contains(&(QueueId(queue), offset)) => {
+                        DeliveryStatus::Settled
+                    }
                     None if cursor.is_undelivered(index, offset) => DeliveryStatus::Undelivered,
                     None => DeliveryStatus::Settled,
                 };

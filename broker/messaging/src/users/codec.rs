@@ -4,27 +4,25 @@ use bytes::{BufMut, BytesMut};
 
 use super::rights::{Grant, MAX_GRANTS, Pattern, ResourceKind, Rights, UserActions};
 use super::{ChangeUser, CreateUser, MAX_SECRET_LEN, MAX_USER_LEN, User, UserSecret};
-use crate::codec::fields::{DecodeError, Reader, WriteFields};
+use crate::codec::fields::{DecodeError, EXTENDED, Reader, WriteFields};
+use crate::codec::settings;
+use crate::quota::UserQuota;
 use crate::types::Revision;
 
 pub(crate) fn put_user(user: &User, out: &mut BytesMut) {
     out.put_text(user.name.as_str());
     out.put_text(user.secret.expose());
-    put_rights(&user.rights, out);
+    put_limits(&user.rights, &user.quota, out);
     out.put_number(user.revision.0);
 }
 
 pub(crate) fn user(input: &mut Reader<'_>) -> Result<User, DecodeError> {
-    Ok(User {
-        name: input.name("user")?,
-        secret: input.name("secret")?,
-        rights: rights(input, "rights")?,
-        revision: Revision(input.number("user revision")?),
-    })
+    let CreateUser { name, secret, rights, quota } = decode_create(input)?;
+    Ok(User { name, secret, rights, quota, revision: Revision(input.number("user revision")?) })
 }
 
 /// Maximum length of a user without grants, in bytes.
-const USER_LEN: usize = MAX_USER_LEN + MAX_SECRET_LEN + 32;
+const USER_LEN: usize = MAX_USER_LEN + MAX_SECRET_LEN + 96;
 
 /// Maximum length of a user with these rights, in bytes.
 pub(crate) fn length(rights: &Rights) -> usize {
@@ -38,20 +36,31 @@ pub(crate) fn length(rights: &Rights) -> usize {
 pub(crate) fn encode_create(create: &CreateUser, out: &mut BytesMut) {
     out.put_text(create.name.as_str());
     out.put_text(create.secret.expose());
-    put_rights(&create.rights, out);
+    put_limits(&create.rights, &create.quota, out);
 }
 
 pub(crate) fn decode_create(input: &mut Reader<'_>) -> Result<CreateUser, DecodeError> {
-    Ok(CreateUser {
-        name: input.name("user")?,
-        secret: input.name("secret")?,
-        rights: rights(input, "rights")?,
-    })
+    let (name, secret) = (input.name("user")?, input.name("secret")?);
+    let quota = input.extension(settings::user_quota)?.unwrap_or_default();
+    Ok(CreateUser { name, secret, rights: rights(input, "rights")?, quota })
+}
+
+fn put_limits(rights: &Rights, quota: &UserQuota, out: &mut BytesMut) {
+    put_quota(Some(quota).filter(|quota| **quota != UserQuota::default()), out);
+    put_rights(rights, out);
+}
+
+fn put_quota(quota: Option<&UserQuota>, out: &mut BytesMut) {
+    if let Some(quota) = quota {
+        out.put_u8(EXTENDED);
+        settings::put_user_quota(quota, out);
+    }
 }
 
 pub(crate) fn encode_change(change: &ChangeUser, out: &mut BytesMut) {
     out.put_text(change.name.as_str());
     out.put_optional_text(change.secret.as_ref().map(UserSecret::expose));
+    put_quota(change.quota.as_ref(), out);
     out.put_u8(change.rights.is_some().into());
     change.rights.iter().for_each(|rights| put_rights(rights, out));
 }
@@ -60,6 +69,7 @@ pub(crate) fn decode_change(input: &mut Reader<'_>) -> Result<ChangeUser, Decode
     Ok(ChangeUser {
         name: input.name("user")?,
         secret: input.optional("secret", Reader::name)?,
+        quota: input.extension(settings::user_quota)?,
         rights: input.optional("rights", rights)?,
     })
 }

@@ -15,6 +15,7 @@ pub use rights::{Grant, GrantError, MAX_GRANTS, Pattern, Resource, Rights, UserA
 
 pub(crate) use codec::{decode_change, decode_create, encode_change, encode_create, length, put_user, user};
 
+use crate::quota::UserQuota;
 use crate::types::Revision;
 
 /// Maximum length of a user name, in characters.
@@ -30,6 +31,7 @@ pub struct User {
     pub name: UserName,
     pub secret: UserSecret,
     pub rights: Rights,
+    pub quota: UserQuota,
     /// The metadata version of the last change.
     pub revision: Revision,
 }
@@ -130,9 +132,10 @@ pub struct CreateUser {
     pub name: UserName,
     pub secret: UserSecret,
     pub rights: Rights,
+    pub quota: UserQuota,
 }
 
-/// Changes the secret or the rights of a user, or both.
+/// Changes the secret, the rights or the quota of a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeUser {
     pub name: UserName,
@@ -140,6 +143,8 @@ pub struct ChangeUser {
     pub secret: Option<UserSecret>,
     /// `None` keeps the rights.
     pub rights: Option<Rights>,
+    /// `None` keeps the quota.
+    pub quota: Option<UserQuota>,
 }
 
 /// Deletes a user, whose requests are then refused.
@@ -174,9 +179,16 @@ mod tests {
             secret: secret.clone(),
             rights: Rights::Admin,
             revision: Revision(1),
+            quota: Default::default(),
         };
-        let change = ChangeUser { name: user.name.clone(), secret: Some(secret.clone()), rights: None };
-        let create = CreateUser { name: user.name.clone(), secret: secret.clone(), rights: Rights::Admin };
+        let change =
+            ChangeUser { name: user.name.clone(), secret: Some(secret.clone()), rights: None, quota: None };
+        let create = CreateUser {
+            name: user.name.clone(),
+            secret: secret.clone(),
+            rights: Rights::Admin,
+            quota: Default::default(),
+        };
         for printed in
             [format!("{secret:?}"), format!("{user:?}"), format!("{change:?}"), format!("{create:?}")]
         {

@@ -64,7 +64,12 @@ fn members_are_bounded_kept_in_snapshots_and_deleted_with_their_group() {
 #[test]
 fn sixteen_retries_wait_from_ten_seconds_to_two_hours() {
     let fail = |message, delay_level| {
-        Retry { delay_level, max_reconsume_times: 16 }.copy(message, &group(GROUP), Timestamp(0))
+        Retry { delay_level, max_reconsume_times: 16 }.copy(
+            message,
+            &group(GROUP),
+            &Default::default(),
+            Timestamp(0),
+        )
     };
     let (mut copy, mut seconds) = (fail(message(0, None), 0), Vec::new());
     while let MessageKind::Delay { deliver_at } = copy.kind {

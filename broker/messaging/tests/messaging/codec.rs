@@ -159,7 +159,15 @@ fn create_group() -> impl Strategy<Value = CreateGroup> {
             .prop_map(|(initial, max, multiplier)| RetryPolicy::Exponential { initial, max, multiplier }),
     ];
     (group_name(), start(), order, any::<u32>(), retry).prop_map(
-        |(name, start, order, max_attempts, retry)| CreateGroup { name, start, order, max_attempts, retry },
+        |(name, start, order, max_attempts, retry)| CreateGroup {
+            name,
+            start,
+            order,
+            max_attempts,
+            retry,
+            owner: None,
+            settings: Default::default(),
+        },
     )
 }
 
@@ -167,11 +175,11 @@ fn create_group() -> impl Strategy<Value = CreateGroup> {
 fn pending_ids() -> impl Strategy<Value = (TransactionId, RecallHandle)> {
     (0..u64::from(u32::MAX), 1..1000u64).prop_map(|(wait, delay)| {
         let mut log = Log::empty(0, 1);
-        log.apply(Command::CreateTopic(CreateTopic {
-            name: topic(TOPIC),
-            kind: TopicKind::Mixed,
-            queues: QueueCount::new(1).unwrap(),
-        }));
+        log.apply(Command::CreateTopic(CreateTopic::new(
+            topic(TOPIC),
+            TopicKind::Mixed,
+            QueueCount::new(1).unwrap(),
+        )));
         log.wait(wait);
         let kinds = [
             MessageKind::Transaction { check_after_ms: None },
@@ -214,12 +222,31 @@ fn pending_command() -> impl Strategy<Value = Command> {
 
 fn sync() -> impl Strategy<Value = Command> {
     let topic = (topic_name(), topic_kind(), queue_count(), any::<u64>()).prop_map(
-        |(name, kind, queues, revision)| Topic { name, kind, queues, revision: Revision(revision) },
+        |(name, kind, queues, revision)| Topic {
+            name,
+            kind,
+            queues,
+            revision: Revision(revision),
+            history: None,
+            owner: None,
+            settings: Default::default(),
+        },
     );
     let group = (create_group(), any::<u64>(), any::<u64>()).prop_map(|(create, revision, created_at)| {
-        let CreateGroup { name, start, order, max_attempts, retry } = create;
+        let CreateGroup { name, start, order, max_attempts, retry, .. } = create;
         let (revision, created_at) = (Revision(revision), Timestamp(created_at));
-        ConsumerGroup { name, start, order, max_attempts, retry, revision, created_at }
+        ConsumerGroup {
+            name,
+            start,
+            order,
+            max_attempts,
+            retry,
+            revision,
+            created_at,
+            owner: None,
+            settings: Default::default(),
+            was_updated: false,
+        }
     });
     let user =
         (user_name(), secret(), rights(), any::<u64>()).prop_map(|(name, secret, rights, revision)| User {
@@ -227,6 +254,7 @@ fn sync() -> impl Strategy<Value = Command> {
             secret,
             rights,
             revision: Revision(revision),
+            quota: Default::default(),
         });
     let all = (any::<u64>(), vec(topic, 0..4), vec(group, 0..4), vec(user, 0..4));
     let all = all.prop_map(|(version, topics, groups, users)| Metadata {
@@ -282,7 +310,7 @@ fn resend() -> impl Strategy<Value = Command> {
 
 fn command() -> impl Strategy<Value = Command> {
     let create_topic = (topic_name(), topic_kind(), queue_count())
-        .prop_map(|(name, kind, queues)| Command::CreateTopic(CreateTopic { name, kind, queues }));
+        .prop_map(|(name, kind, queues)| Command::CreateTopic(CreateTopic::new(name, kind, queues)));
     let create_group = (create_group(), any::<bool>()).prop_map(|(create, by_use)| match by_use {
         true => Command::AutoCreateGroup(create),
         false => Command::CreateGroup(create),
@@ -309,10 +337,13 @@ fn command() -> impl Strategy<Value = Command> {
             let (queue, offset) = (QueueId(queue), QueueOffset(offset));
             Command::SetOffset(SetOffset { group, topic, queue, offset })
         });
-    let create_user = (user_name(), secret(), rights())
-        .prop_map(|(name, secret, rights)| Command::CreateUser(CreateUser { name, secret, rights }));
-    let change_user = (user_name(), option::of(secret()), option::of(rights()))
-        .prop_map(|(name, secret, rights)| Command::ChangeUser(ChangeUser { name, secret, rights }));
+    let create_user = (user_name(), secret(), rights()).prop_map(|(name, secret, rights)| {
+        Command::CreateUser(CreateUser { name, secret, rights, quota: Default::default() })
+    });
+    let change_user =
+        (user_name(), option::of(secret()), option::of(rights())).prop_map(|(name, secret, rights)| {
+            Command::ChangeUser(ChangeUser { name, secret, rights, quota: None })
+        });
     prop_oneof![
         1 => create_user,
         1 => change_user,

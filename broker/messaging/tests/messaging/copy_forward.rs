@@ -14,7 +14,7 @@ use crate::log::{GROUP, Log, TOPIC, create_group, group, message, receive, topic
 
 fn mixed_topic() -> Command {
     let queues = QueueCount::new(2).unwrap();
-    Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Mixed, queues })
+    Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Mixed, queues))
 }
 
 fn mixed_log() -> Log {

@@ -100,7 +100,7 @@ fn only_the_broker_uses_dead_letter_queues() {
     let mut log = log_with(17, RetryPolicy::default());
     let refused = Outcome::Refused(Refusal::DerivedTopic(dead_letter_queue()));
     let kind = TopicKind::Normal;
-    let create = CreateTopic { name: dead_letter_queue(), kind, queues: QueueCount::new(1).unwrap() };
+    let create = CreateTopic::new(dead_letter_queue(), kind, QueueCount::new(1).unwrap());
     assert_eq!(log.apply(Command::CreateTopic(create)), refused);
     assert_eq!(
         log.apply(Command::Publish(Publish { topic: dead_letter_queue(), ..message(0, None) })),
@@ -178,7 +178,7 @@ fn duplicates_are_detected_for_one_minute() {
     assert_eq!(send(&mut log, 0, ""), (0, 3, false), "messages without an id are never duplicates");
     let create = |name| {
         let queues = QueueCount::new(2).unwrap();
-        Command::CreateTopic(CreateTopic { name: topic(name), kind: TopicKind::Normal, queues })
+        Command::CreateTopic(CreateTopic::new(topic(name), TopicKind::Normal, queues))
     };
     log.apply(create("other"));
     let elsewhere = Publish { topic: topic("other"), message_id: "A".to_owned(), ..message(0, None) };
@@ -189,7 +189,7 @@ fn duplicates_are_detected_for_one_minute() {
 fn higher_priorities_are_delivered_first() {
     let mut log = Log::empty(0, 1);
     let queues = QueueCount::new(3).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Priority, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Priority, queues)));
     log.apply(create_group(GROUP, StartPosition::Earliest));
     for (n, priority) in [0u32, 2, 1, 2, 0].into_iter().enumerate() {
         let kind = MessageKind::Priority { priority };

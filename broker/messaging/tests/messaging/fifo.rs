@@ -14,7 +14,7 @@ const MAX_ATTEMPTS: u32 = 2;
 fn fifo_log() -> Log {
     let mut log = Log::empty(0, 1);
     let queues = QueueCount::new(1).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Fifo, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Fifo, queues)));
     let create =
         CreateGroup { order: DeliveryOrder::Fifo, max_attempts: MAX_ATTEMPTS, ..defined_group(GROUP) };
     log.apply(Command::CreateGroup(create));

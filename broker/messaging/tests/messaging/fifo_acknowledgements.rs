@@ -12,7 +12,7 @@ use crate::log::{GROUP, INVISIBLE, Log, TOPIC, defined_group, message, receive, 
 fn log_with(messages: usize, max_attempts: u32) -> Log {
     let mut log = Log::empty(0, 1);
     let queues = QueueCount::new(1).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Fifo, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Fifo, queues)));
     let create = CreateGroup { order: DeliveryOrder::Fifo, max_attempts, ..defined_group(GROUP) };
     log.apply(Command::CreateGroup(create));
     let raise = Command::RaiseFeatures(RaiseFeatures { to: FeatureLevel::LATEST });

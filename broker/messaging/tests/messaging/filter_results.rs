@@ -233,7 +233,7 @@ impl Twins {
                 Setup::Priority => TopicKind::Priority,
             };
             let queues = QueueCount::new(QUEUES as u32).unwrap();
-            log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind, queues }));
+            log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), kind, queues)));
             let order = match setup {
                 Setup::Fifo => DeliveryOrder::Fifo,
                 Setup::Concurrent | Setup::Priority => DeliveryOrder::Concurrent,

@@ -42,7 +42,7 @@ pub(crate) fn message(queue: u32, tag: Option<&str>) -> Publish {
 
 pub(crate) fn create_topic(queues: u32) -> Command {
     let queues = QueueCount::new(queues).unwrap();
-    Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Normal, queues })
+    Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Normal, queues))
 }
 
 pub(crate) fn create_group(name: &str, start: StartPosition) -> Command {
@@ -57,6 +57,8 @@ pub(crate) fn defined_group(name: &str) -> CreateGroup {
         order: DeliveryOrder::Concurrent,
         max_attempts: DEFAULT_MAX_ATTEMPTS,
         retry: RetryPolicy::default(),
+        owner: None,
+        settings: Default::default(),
     }
 }
 

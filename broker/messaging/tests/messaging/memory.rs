@@ -13,7 +13,7 @@ const MESSAGES: u64 = 2000;
 fn mixed_log() -> Log {
     let mut log = Log::empty(0, 1);
     let queues = QueueCount::new(1).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Mixed, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Mixed, queues)));
     log.apply(create_group(GROUP, StartPosition::Earliest));
     log
 }

@@ -65,7 +65,7 @@ fn metadata_is_sorted_and_found_by_name() {
     let mut log = Log::empty(0, 1);
     for name in ["b", "c", "a"] {
         let queues = QueueCount::new(1).unwrap();
-        log.apply(Command::CreateTopic(CreateTopic { name: topic(name), kind: TopicKind::Normal, queues }));
+        log.apply(Command::CreateTopic(CreateTopic::new(topic(name), TopicKind::Normal, queues)));
         log.apply(create_group(name, StartPosition::Latest));
     }
     let metadata = log.state.metadata();

@@ -33,18 +33,23 @@ fn metadata_command(dice: &mut Dice) -> Command {
         0 => {
             let queues = QueueCount::new(2 + dice.roll(3) as u32).unwrap();
             let kind = if dice.roll(2) == 0 { TopicKind::Normal } else { TopicKind::Delay };
-            Command::CreateTopic(CreateTopic { name: topic(name), kind, queues })
+            Command::CreateTopic(CreateTopic::new(topic(name), kind, queues))
         }
         1 => Command::DeleteTopic(DeleteTopic { name: topic(name) }),
         2 => create_group(name, StartPosition::Earliest),
         3 => Command::DeleteGroup(DeleteGroup { name: group(name), with_dead_letters: true }),
         4 => {
             let secret = UserSecret::new("first-secret").unwrap();
-            Command::CreateUser(CreateUser { name: user, secret, rights: Rights::Admin })
+            Command::CreateUser(CreateUser {
+                name: user,
+                secret,
+                rights: Rights::Admin,
+                quota: Default::default(),
+            })
         }
         5 => {
             let secret = UserSecret::new(&format!("secret-{}", dice.roll(100))).unwrap();
-            Command::ChangeUser(ChangeUser { name: user, secret: Some(secret), rights: None })
+            Command::ChangeUser(ChangeUser { name: user, secret: Some(secret), rights: None, quota: None })
         }
         _ => Command::DeleteUser(DeleteUser { name: user }),
     }

@@ -79,7 +79,7 @@ fn the_offsets_of_deleted_topics_are_counted_bounded_and_not_used_again() {
     let use_and_delete = |numbers: std::ops::Range<u32>| {
         for name in numbers.map(|number| topic(&format!("t{number}"))) {
             let (kind, queues) = (TopicKind::Normal, QueueCount::new(1).unwrap());
-            log.apply(Command::CreateTopic(CreateTopic { name: name.clone(), kind, queues }));
+            log.apply(Command::CreateTopic(CreateTopic::new(name.clone(), kind, queues)));
             let mut message = crate::log::message(0, None);
             (message.topic, message.message_id) = (name.clone(), String::new());
             log.apply(Command::Publish(message));

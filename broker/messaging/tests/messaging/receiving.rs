@@ -184,11 +184,7 @@ fn a_topic_accepts_only_messages_of_its_type() {
     ];
     for (kind, found) in kinds {
         let own = topic(found.as_str());
-        log.apply(Command::CreateTopic(CreateTopic {
-            name: own.clone(),
-            kind: found,
-            queues: QueueCount::new(1).unwrap(),
-        }));
+        log.apply(Command::CreateTopic(CreateTopic::new(own.clone(), found, QueueCount::new(1).unwrap())));
         let mut publish = Publish { kind, ..message(0, None) };
         let wrong = Refusal::WrongKind { topic: topic(TOPIC), expected: TopicKind::Normal, found };
         assert_eq!(log.apply(Command::Publish(publish.clone())), Outcome::Refused(wrong));

@@ -63,7 +63,7 @@ impl World {
         let mut log = Log::empty(0, 1);
         log.apply(Command::RaiseFeatures(RaiseFeatures { to: FeatureLevel::LATEST }));
         let queues = QueueCount::new(1).unwrap();
-        log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Mixed, queues }));
+        log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Mixed, queues)));
         log.apply(Command::CreateGroup(defined_group(RESEND_GROUP)));
         for (name, order) in NAMES.into_iter().zip([DeliveryOrder::Concurrent, DeliveryOrder::Fifo]) {
             log.apply(Command::CreateGroup(CreateGroup { order, ..defined_group(name) }));
@@ -187,7 +187,7 @@ proptest! {
 fn sent_back() -> Publish {
     let properties = vec![(RETRY_TOPIC.to_owned(), "payments".to_owned())];
     let retry = Retry { delay_level: -1, max_reconsume_times: 16 };
-    retry.copy(Publish { properties, ..message(0, None) }, &group(GROUP), Timestamp(0))
+    retry.copy(Publish { properties, ..message(0, None) }, &group(GROUP), &Default::default(), Timestamp(0))
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn no_property_decides_where_a_dead_letter_goes() {
 fn a_refused_dead_letter_stays_and_only_a_bounded_number_is_passed_over() {
     let mut log = World::new().log;
     let queues = QueueCount::new(1).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic("payments"), kind: TopicKind::Mixed, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic("payments"), TopicKind::Mixed, queues)));
     for _ in 0..MAX_UNACKED + 2 {
         log.apply(Command::Publish(sent_back()));
     }

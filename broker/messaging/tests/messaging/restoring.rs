@@ -59,7 +59,7 @@ impl World {
     fn new() -> Self {
         let mut log = Log::empty(0, 1);
         let queues = QueueCount::new(QUEUES).unwrap();
-        log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Mixed, queues }));
+        log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Mixed, queues)));
         for (name, order) in NAMES.into_iter().zip([DeliveryOrder::Concurrent, DeliveryOrder::Fifo]) {
             let create = mainstay_messaging::CreateGroup { order, max_attempts: 3, ..defined_group(name) };
             log.apply(Command::CreateGroup(create));

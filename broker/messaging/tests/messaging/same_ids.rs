@@ -15,7 +15,7 @@ fn log_at(level: FeatureLevel, order: DeliveryOrder) -> Log {
     let mut log = Log::empty(0, 1);
     log.apply(Command::RaiseFeatures(RaiseFeatures { to: level }));
     let queues = QueueCount::new(2).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Mixed, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Mixed, queues)));
     log.apply(Command::CreateGroup(CreateGroup { order, ..defined_group(GROUP) }));
     log
 }

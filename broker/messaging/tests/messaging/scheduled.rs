@@ -19,7 +19,7 @@ fn mixed_log() -> Log {
 
 fn mixed_topic(name: &str) -> Command {
     let queues = QueueCount::new(1).unwrap();
-    Command::CreateTopic(CreateTopic { name: topic(name), kind: TopicKind::Mixed, queues })
+    Command::CreateTopic(CreateTopic::new(topic(name), TopicKind::Mixed, queues))
 }
 
 fn publish(log: &mut Log, kind: MessageKind, tag: Option<&str>) -> (RecordId, PublishTarget) {

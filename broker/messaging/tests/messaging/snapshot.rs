@@ -124,7 +124,7 @@ fn many_names() -> State {
     for n in 0..40 {
         let name = format!("t{n}");
         let (queues, kind) = (QueueCount::new(2).unwrap(), TopicKind::Normal);
-        log.apply(Command::CreateTopic(CreateTopic { name: topic(&name), kind, queues }));
+        log.apply(Command::CreateTopic(CreateTopic::new(topic(&name), kind, queues)));
         log.apply(create_group(&format!("g{n}"), StartPosition::Earliest));
         let tag = format!("x{n}");
         log.publish(0, Some(&tag));

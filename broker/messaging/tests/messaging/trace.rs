@@ -126,7 +126,7 @@ fn acknowledgements_after_a_reset_are_refused_or_repeated() {
 fn mixed() -> Log {
     let mut log = Log::empty(0, 1);
     let queues = QueueCount::new(1).unwrap();
-    log.apply(Command::CreateTopic(CreateTopic { name: topic(TOPIC), kind: TopicKind::Mixed, queues }));
+    log.apply(Command::CreateTopic(CreateTopic::new(topic(TOPIC), TopicKind::Mixed, queues)));
     log.apply(create_group(GROUP, StartPosition::Earliest));
     log
 }

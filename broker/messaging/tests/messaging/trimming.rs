@@ -190,11 +190,11 @@ fn messages_are_unconsumed_until_all_groups_have_acknowledged_them() {
 #[test]
 fn the_topic_with_the_oldest_message_counts() {
     let mut log = Log::with_queues(1);
-    let other = Command::CreateTopic(CreateTopic {
-        name: topic("other"),
-        kind: TopicKind::Normal,
-        queues: QueueCount::new(1).unwrap(),
-    });
+    let other = Command::CreateTopic(CreateTopic::new(
+        topic("other"),
+        TopicKind::Normal,
+        QueueCount::new(1).unwrap(),
+    ));
     log.apply(other);
     let mut indexes = Vec::new();
     for name in [TOPIC, "other", TOPIC, "other"] {

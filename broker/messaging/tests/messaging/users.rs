@@ -25,6 +25,7 @@ fn create(user: &str) -> CreateUser {
         name: name(user),
         secret: secret("first-secret"),
         rights: rights(&["publish:topic:orders-*", "subscribe:group:billing"]),
+        quota: Default::default(),
     }
 }
 
@@ -57,7 +58,8 @@ fn a_change_keeps_other_settings() {
     let mut log = Log::empty(0, 1);
     log.apply(Command::CreateUser(create("ann")));
     let first = log.state.metadata().user("ann").unwrap().clone();
-    let change = |secret, rights| Command::ChangeUser(ChangeUser { name: name("ann"), secret, rights });
+    let change =
+        |secret, rights| Command::ChangeUser(ChangeUser { name: name("ann"), secret, rights, quota: None });
     assert_eq!(log.apply(change(Some(secret("second-secret")), None)), Outcome::UserChanged);
     let second = log.state.metadata().user("ann").unwrap().clone();
     assert_eq!((second.secret.expose(), &second.rights), ("second-secret", &first.rights));
@@ -79,7 +81,7 @@ fn a_recreated_user_has_another_revision() {
     assert_eq!(log.apply(delete("ann")), Outcome::UserDeleted);
     assert!(log.state.metadata().users.is_empty());
     assert_eq!(log.apply(delete("ann")), Outcome::Refused(Refusal::UnknownUser(name("ann"))));
-    let change = ChangeUser { name: name("ann"), secret: None, rights: Some(Rights::Admin) };
+    let change = ChangeUser { name: name("ann"), secret: None, rights: Some(Rights::Admin), quota: None };
     let changed = log.apply(Command::ChangeUser(change));
     assert_eq!(changed, Outcome::Refused(Refusal::UnknownUser(name("ann"))));
     log.apply(Command::CreateUser(create("ann")));
@@ -101,7 +103,8 @@ fn only_the_metadata_group_changes_users() {
     assert!(second.state.metadata().users.is_sorted_by_key(|user| user.name.clone()));
 
     first.apply(delete("ben"));
-    let change = ChangeUser { name: name("ann"), secret: Some(secret("second-secret")), rights: None };
+    let change =
+        ChangeUser { name: name("ann"), secret: Some(secret("second-secret")), rights: None, quota: None };
     first.apply(Command::ChangeUser(change));
     second.apply(sync(first.state.metadata()));
     let metadata = second.state.metadata();

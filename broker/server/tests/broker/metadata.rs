@@ -26,6 +26,7 @@ fn large_metadata() -> Vec<Command> {
         name: UserName::new(&format!("user-{n}")).unwrap(),
         secret: secret(),
         rights: Rights::granted(grants(n)).unwrap(),
+        quota: Default::default(),
     };
     let users = GRPC_DEFAULT_LIMIT / (MAX_GRANTS * 120) + 10;
     (0..users).map(user).map(Command::CreateUser).collect()

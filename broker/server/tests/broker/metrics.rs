@@ -24,6 +24,8 @@ async fn start() -> Server {
         order: DeliveryOrder::Concurrent,
         max_attempts: 2,
         retry: RetryPolicy::default(),
+        owner: None,
+        settings: Default::default(),
     };
     server.propose(Command::CreateGroup(group)).await;
     assert_eq!(server.metric(r#"mainstay_messages_in_total{topic="t"}"#).await, 0);

@@ -88,6 +88,8 @@ async fn a_cancelled_poll_leaves_no_message_invisible() {
         order: DeliveryOrder::Concurrent,
         max_attempts: 1000,
         retry: RetryPolicy::default(),
+        owner: None,
+        settings: Default::default(),
     };
     handle.propose(Command::CreateGroup(patient), soon()).await.unwrap();
     let mut left = MESSAGES;

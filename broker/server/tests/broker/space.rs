@@ -274,7 +274,7 @@ async fn a_long_delayed_message_does_not_keep_the_log() {
     let group = Group::start(Plan { storage, ..Plan::single() }).await;
     group.leader().await;
     let queues = QueueCount::new(4).unwrap();
-    let create = CreateTopic { name: TopicName::new("later").unwrap(), kind: TopicKind::Mixed, queues };
+    let create = CreateTopic::new(TopicName::new("later").unwrap(), TopicKind::Mixed, queues);
     for command in [create_topic("t"), Command::CreateTopic(create)] {
         group.handle(0).propose(command, soon()).await.unwrap();
     }

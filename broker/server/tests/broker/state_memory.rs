@@ -135,7 +135,7 @@ async fn topics_cannot_fill_the_memory_either() {
     prepare_topic(&broker).await;
     for name in ["a", "b"] {
         let (name, queues) = (TopicName::new(name).unwrap(), QueueCount::new(1024).unwrap());
-        let large = Command::CreateTopic(CreateTopic { name, kind: TopicKind::Normal, queues });
+        let large = Command::CreateTopic(CreateTopic::new(name, TopicKind::Normal, queues));
         broker.propose(large, soon()).await.unwrap();
     }
     let mut number = 0;

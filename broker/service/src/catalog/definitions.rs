@@ -15,6 +15,7 @@ use mainstay_proto::control::{DeleteConsumerGroupRequest, DeleteTopicRequest};
 use mainstay_record::GroupId;
 use tonic::{Code, Status};
 
+use super::broker_groups::BrokerGroups;
 use super::wire;
 use crate::error::{Error, Reason, Result};
 use crate::leader::admin::{forwarded, rejection};
@@ -26,11 +27,17 @@ pub struct Definitions {
     config: Arc<Config>,
     store: Store,
     router: LeaderRouter,
+    broker_groups: BrokerGroups,
 }
 
 impl Definitions {
-    pub(crate) const fn new(config: Arc<Config>, store: Store, router: LeaderRouter) -> Self {
-        Self { config, store, router }
+    pub(crate) const fn new(
+        config: Arc<Config>,
+        store: Store,
+        router: LeaderRouter,
+        broker_groups: BrokerGroups,
+    ) -> Self {
+        Self { config, store, router, broker_groups }
     }
 
     /// Returns false if the topic exists with the same settings. So do the other methods that create something.
@@ -52,7 +59,7 @@ impl Definitions {
     }
 
     pub async fn change_user(&self, change: ChangeUser, deadline: Instant) -> Result<()> {
-        self.store.propose(Command::ChangeUser(change), deadline).await.map(drop)
+        self.propose(Command::ChangeUser(change), deadline).await.map(drop)
     }
 
     pub async fn delete_topic(&self, name: TopicName, deadline: Instant) -> Result<()> {
@@ -101,12 +108,31 @@ impl Definitions {
     }
 
     async fn create(&self, command: Command, deadline: Instant) -> Result<bool> {
-        match self.store.propose_known(command, deadline).await? {
+        match self.propose(command, deadline).await? {
             Outcome::TopicCreated { created }
             | Outcome::GroupCreated { created }
             | Outcome::UserCreated { created } => Ok(created),
             _ => Err(Error::unexpected_outcome()),
         }
+    }
+
+    /// Proposes a command in a form that all broker groups understand. While some do not know owners, a new topic or
+    /// consumer group gets none; no user has a quota then.
+    async fn propose(&self, mut command: Command, deadline: Instant) -> Result<Outcome> {
+        if command.needs_changes() {
+            self.store.require_serving()?;
+            if let Err(error) = Box::pin(self.broker_groups.require_upgraded(deadline)).await {
+                match &mut command {
+                    Command::CreateTopic(create) => create.owner = None,
+                    Command::CreateGroup(create) | Command::AutoCreateGroup(create) => create.owner = None,
+                    _ => {}
+                }
+                if command.needs_changes() {
+                    return Err(error);
+                }
+            }
+        }
+        self.store.propose_known(command, deadline).await
     }
 
     /// Succeeds if the entry exists, or is gone, as the command wants it.
@@ -117,7 +143,7 @@ impl Definitions {
         deadline: Instant,
     ) -> Result<()> {
         let local = || async {
-            match self.store.propose_known(command.clone(), deadline).await {
+            match self.propose(command.clone(), deadline).await {
                 Err(error)
                     if !matches!(
                         error.reason,

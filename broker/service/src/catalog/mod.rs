@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::{
-    Command, ConsumerGroup, CreateGroup, CreateTopic, DeliveryOrder, GroupName, Metadata, QueueCount,
-    RetryPolicy, Revision, StartPosition, Topic, TopicKind, TopicName,
+    Command, ConsumerGroup, CreateGroup, CreateTopic, DeliveryOrder, FeatureLevel, GroupName, GroupSettings,
+    Metadata, QueueCount, RetryPolicy, Revision, StartPosition, Topic, TopicKind, TopicName,
 };
 use mainstay_node::config::{Config, DeliveryStart};
 use mainstay_node::peers::clients;
@@ -22,8 +22,10 @@ use crate::error::{Error, Reason, Result};
 use crate::leader::{Call, Forwarding, LeaderRouter, RetryRule};
 use crate::store::Store;
 
+pub(crate) mod broker_groups;
 pub(crate) mod definitions;
 pub(crate) mod sync;
+pub(crate) mod updates;
 pub mod wire;
 
 /// Interval for checking whether newer metadata has been applied here.
@@ -116,7 +118,7 @@ impl Catalog {
     ) -> Result<Topic> {
         let create = |name: TopicName| {
             let (kind, queues) = new(&name)?;
-            Some(Command::CreateTopic(CreateTopic { name, kind, queues: QueueCount::new(queues).ok()? }))
+            Some(Command::CreateTopic(CreateTopic::new(name, kind, QueueCount::new(queues).ok()?)))
         };
         self.entry(name, deadline, create).await
     }
@@ -187,6 +189,13 @@ impl Catalog {
             let (view, metadata) = (self.store.replica.view(), self.metadata());
             match WatchVerdict::of(&view, &metadata, Revision(request.after_version)) {
                 WatchVerdict::NotLeader => break,
+                WatchVerdict::Newer
+                    if request.feature_level < FeatureLevel::CHANGES.0 && metadata.needs_changes() =>
+                {
+                    let text =
+                        "the metadata has settings that the caller's version does not support: upgrade it";
+                    return Err(Error::new(Reason::FailedPrecondition, text));
+                }
                 WatchVerdict::Newer => return Ok(wire::metadata_to_wire(&metadata)),
                 WatchVerdict::Unchanged if Instant::now() >= until => {
                     return Ok(WatchMetadataResponse { version: metadata.version.0, ..Default::default() });
@@ -239,7 +248,11 @@ impl Catalog {
             || async { self.store.require_serving().map(|()| self.find_applied::<E>(name).is_some()) };
         let remote = |leader| async move {
             let applied = self.metadata();
-            let request = WatchMetadataRequest { after_version: applied.version.0, wait_ms: 0 };
+            let request = WatchMetadataRequest {
+                after_version: applied.version.0,
+                wait_ms: 0,
+                feature_level: FeatureLevel::LATEST.0,
+            };
             let newest = clients::admin(leader).watch_metadata(request).await?.into_inner();
             Ok(match E::MISSING {
                 _ if newest.version <= applied.version.0 => E::find(&applied, name).is_some(),
@@ -272,7 +285,15 @@ fn create_group_command(config: &Config, name: &GroupName, order: DeliveryOrder)
     let max_attempts = config.consumer_groups.max_attempts;
     config.consumer_groups.auto_create.then(|| {
         let (name, retry) = (name.clone(), RetryPolicy::default());
-        Command::AutoCreateGroup(CreateGroup { name, start, order, max_attempts, retry })
+        Command::AutoCreateGroup(CreateGroup {
+            name,
+            start,
+            order,
+            max_attempts,
+            retry,
+            settings: GroupSettings::default(),
+            owner: None,
+        })
     })
 }
 

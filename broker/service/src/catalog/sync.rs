@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstay_messaging::{Command, Metadata, Revision};
+use mainstay_messaging::{Command, FeatureLevel, Metadata, Revision};
 use mainstay_node::config::Config;
 use mainstay_node::host::GroupHandle;
 use mainstay_node::peers::{Cluster, clients};
@@ -61,8 +61,11 @@ pub(crate) async fn fetch_newer(
     timeout: Option<Duration>,
 ) -> std::result::Result<Option<Metadata>, String> {
     let leader = cluster.leader(GroupId::METADATA).await.ok_or("the metadata group has no leader")?;
-    let mut request =
-        Request::new(WatchMetadataRequest { after_version: after.0, wait_ms: wait.as_millis() as u64 });
+    let mut request = Request::new(WatchMetadataRequest {
+        after_version: after.0,
+        wait_ms: wait.as_millis() as u64,
+        feature_level: FeatureLevel::LATEST.0,
+    });
     if let Some(timeout) = timeout {
         request.set_timeout(timeout);
     }

@@ -1,17 +1,25 @@
 //! Converts topics, consumer groups and users between the state machine's types and those of Mainstay's admin API.
 
+mod settings;
+mod updates;
+
 use std::borrow::Cow;
 
 use mainstay_messaging::{
-    ConsumerGroup, CreateGroup, CreateTopic, DeliveryOrder, GroupName, Metadata, QueueCount, ResetGroup,
-    ResetTo, RetryPolicy, Revision, Rights, StartPosition, Topic, TopicKind, TopicName, User, UserName,
-    UserSecret,
+    ConsumerGroup, CreateGroup, CreateTopic, DeliveryOrder, GroupName, Metadata, QueueCount, QueueHistory,
+    ResetGroup, ResetTo, RetryPolicy, Revision, Rights, StartPosition, Topic, TopicKind, TopicName, User,
+    UserName, UserSecret,
 };
 use mainstay_proto::control;
 use mainstay_proto::control::retry_policy::Policy;
 use mainstay_record::Timestamp;
 
+use self::settings::{group_settings, owner, topic_settings};
 use crate::error::{Error, Reason, Result};
+
+pub use self::settings::user_quota;
+pub use self::updates::{group_update, topic_update};
+pub(super) use self::updates::{group_update_request, topic_update_request};
 
 pub fn topic_name(name: &str) -> Result<TopicName> {
     TopicName::new(name).map_err(|error| Error::new(Reason::InvalidTopic, error.to_string()))
@@ -120,22 +128,38 @@ pub fn topic_to_wire(topic: &Topic) -> control::Topic {
         r#type: kind_to_wire(topic.kind).into(),
         queues: topic.queues.get(),
         revision: topic.revision.0,
+        permission: settings::permission_to_wire(topic.settings.permission).into(),
+        retention_ms: topic.settings.retention.max_age_ms.unwrap_or(0),
+        retention_bytes: topic.settings.retention.max_bytes.unwrap_or(0),
+        quota: settings::unless_default(&topic.settings.quota).map(settings::rates_to_wire),
+        owner: topic.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+        history: topic.history.map(|history| control::QueueHistory {
+            initial: history.initial.get(),
+            readable: history.readable.get(),
+        }),
+    }
+}
+
+const fn start_to_wire(start: StartPosition) -> control::StartPosition {
+    match start {
+        StartPosition::Earliest => control::StartPosition::Earliest,
+        StartPosition::Latest => control::StartPosition::Latest,
     }
 }
 
 pub fn group_to_wire(group: &ConsumerGroup) -> control::ConsumerGroup {
-    let start = match group.start {
-        StartPosition::Earliest => control::StartPosition::Earliest,
-        StartPosition::Latest => control::StartPosition::Latest,
-    };
     control::ConsumerGroup {
         name: group.name.as_str().to_owned(),
-        start: start.into(),
+        start: start_to_wire(group.start).into(),
         max_attempts: group.max_attempts,
         revision: group.revision.0,
         created_at_ms: group.created_at.0,
         order: order_to_wire(group.order).into(),
         retry: Some(retry_to_wire(&group.retry)),
+        paused: group.settings.is_paused,
+        rejects_broadcasting: group.settings.rejects_broadcasting,
+        owner: group.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+        was_updated: group.was_updated,
     }
 }
 
@@ -150,13 +174,16 @@ pub(crate) fn metadata_to_wire(metadata: &Metadata) -> control::WatchMetadataRes
 
 /// The metadata in a response of the metadata group's leader.
 pub(crate) fn metadata(answer: &control::WatchMetadataResponse) -> Result<Metadata> {
-    let topics = answer.topics.iter().map(|topic| {
-        Ok(Topic {
-            name: topic_name(&topic.name)?,
-            kind: kind(topic.r#type())?,
-            queues: queue_count(topic.queues)?,
-            revision: Revision(topic.revision),
+    let history = |history: control::QueueHistory| {
+        Ok::<_, Error>(QueueHistory {
+            initial: queue_count(history.initial)?,
+            readable: queue_count(history.readable)?,
         })
+    };
+    let topics = answer.topics.iter().map(|topic| {
+        let CreateTopic { name, kind, queues, settings, owner } = create_topic(topic)?;
+        let (revision, history) = (Revision(topic.revision), topic.history.map(history).transpose()?);
+        Ok(Topic { name, kind, queues, revision, settings, owner, history })
     });
     let groups = answer.groups.iter().map(|group| {
         Ok(ConsumerGroup {
@@ -167,6 +194,9 @@ pub(crate) fn metadata(answer: &control::WatchMetadataResponse) -> Result<Metada
             retry: retry(group.retry.as_ref())?,
             revision: Revision(group.revision),
             created_at: Timestamp(group.created_at_ms),
+            settings: group_settings(group),
+            owner: owner(&group.owner)?,
+            was_updated: group.was_updated,
         })
     });
     Ok(Metadata {
@@ -200,7 +230,12 @@ pub fn user_to_wire(user: &User) -> control::User {
             control::Rights { admin: false, grants: grants.iter().map(ToString::to_string).collect() }
         }
     };
-    control::User { name: user.name.as_str().to_owned(), rights: Some(rights), revision: user.revision.0 }
+    control::User {
+        name: user.name.as_str().to_owned(),
+        rights: Some(rights),
+        revision: user.revision.0,
+        quota: settings::unless_default(&user.quota).map(settings::user_quota_to_wire),
+    }
 }
 
 /// A user with its secret, for the other broker groups.
@@ -218,23 +253,19 @@ fn stored_from_wire(user: &control::StoredUser) -> Result<User> {
         name: UserName::new(&described.name).map_err(|error| invalid_argument(error.to_string()))?,
         secret: secret(user.secret.as_ref().ok_or_else(missing)?)?,
         rights: rights(described.rights.as_ref().ok_or_else(missing)?)?,
-        revision: mainstay_messaging::Revision(described.revision),
+        quota: described.quota.as_ref().map(user_quota).unwrap_or_default(),
+        revision: Revision(described.revision),
     })
 }
 
 pub(super) fn topic_request(create: &CreateTopic) -> control::CreateTopicRequest {
-    control::CreateTopicRequest {
-        topic: Some(control::Topic {
-            name: create.name.as_str().to_owned(),
-            r#type: kind_to_wire(create.kind).into(),
-            queues: create.queues.get(),
-            ..control::Topic::default()
-        }),
-    }
+    let CreateTopic { name, kind, queues, settings, owner } = create.clone();
+    let topic = Topic { settings, owner, ..Topic::new(name, kind, queues, Revision(0)) };
+    control::CreateTopicRequest { topic: Some(topic_to_wire(&topic)) }
 }
 
 pub(super) fn group_request(create: &CreateGroup, by_use: bool) -> control::CreateConsumerGroupRequest {
-    let CreateGroup { name, start, order, max_attempts, retry } = create.clone();
+    let CreateGroup { name, start, order, max_attempts, retry, settings, owner } = create.clone();
     let group = ConsumerGroup {
         name,
         start,
@@ -243,6 +274,9 @@ pub(super) fn group_request(create: &CreateGroup, by_use: bool) -> control::Crea
         retry,
         revision: Revision(0),
         created_at: Timestamp(0),
+        settings,
+        owner,
+        was_updated: false,
     };
     control::CreateConsumerGroupRequest { group: Some(group_to_wire(&group)), by_use }
 }
@@ -256,18 +290,26 @@ pub fn create_topic(topic: &control::Topic) -> Result<CreateTopic> {
         name: topic_name(&topic.name)?,
         kind: kind(topic.r#type())?,
         queues: queue_count(topic.queues)?,
+        settings: topic_settings(topic),
+        owner: owner(&topic.owner)?,
     })
 }
 
 pub fn create_group(group: &control::ConsumerGroup) -> Result<CreateGroup> {
-    if group.max_attempts == 0 {
-        return Err(invalid_argument("group.max_attempts is 0, at least 1 is needed"));
-    }
     Ok(CreateGroup {
         name: group_name(&group.name)?,
         start: start(group.start(), "group.start")?,
         order: order(group.order()),
-        max_attempts: group.max_attempts,
+        max_attempts: max_attempts(group.max_attempts)?,
         retry: retry(group.retry.as_ref())?,
+        settings: group_settings(group),
+        owner: owner(&group.owner)?,
     })
+}
+
+fn max_attempts(attempts: u32) -> Result<u32> {
+    match attempts {
+        0 => Err(invalid_argument("group.max_attempts is 0, at least 1 is needed")),
+        attempts => Ok(attempts),
+    }
 }

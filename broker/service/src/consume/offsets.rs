@@ -4,7 +4,7 @@
 //! judges that for both protocols. A `reader` is whatever tells one consumer from another in its protocol.
 
 use std::hash::Hash;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mainstay_messaging::classic::{GroupChange, Pulled, TopicQueue};
 use mainstay_messaging::{
@@ -21,6 +21,8 @@ use crate::store::Store;
 
 /// Messages that one scan finds at most, including those that the filter will reject.
 const MAX_SCANNED: usize = 256;
+/// Time until a pull looks again whether its consumer group may go on.
+const HELD_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub struct Offsets {
@@ -84,9 +86,17 @@ impl Offsets {
         self.store.replica.record_use(group.clone());
     }
 
-    /// Waits until the queue no longer ends at `end`, this broker no longer leads, or `until` has come.
-    pub async fn wait_for_messages(&self, queue: &TopicQueue, end: QueueOffset, until: Instant) {
-        let _ = timeout_at(until.into(), self.store.replica.hold_pull(queue.clone(), end)).await;
+    /// Waits until a pull that has found nothing may find more, this broker no longer leads, or `until` has come.
+    pub async fn wait_for_messages(&self, queue: &TopicQueue, pulled: &Pulled, until: Instant) {
+        if pulled.is_held {
+            return tokio::time::sleep_until(until.min(Instant::now() + HELD_PAUSE).into()).await;
+        }
+        let _ = timeout_at(until.into(), self.store.replica.hold_pull(queue.clone(), pulled.next)).await;
+    }
+
+    fn require_readable(&self, queue: &TopicQueue) -> Result<()> {
+        let refusal = self.store.replica.metadata().topic(queue.topic.as_str()).and_then(Refusal::of_reading);
+        refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 
     async fn bounds(&self, group: Option<GroupName>, queue: TopicQueue) -> Result<OffsetBounds> {
@@ -156,6 +166,7 @@ impl Offsets {
         deadline: Instant,
     ) -> Result<(Pulled, Verdict)> {
         let (reader, from, max) = ((reader, request.group), request.from, request.max);
+        self.require_readable(request.queue)?;
         loop {
             let (group, queue, tags) = (request.group.clone(), request.queue.clone(), request.filter.tags());
             let found = self.store.read_at(move |state, now| {
@@ -214,6 +225,7 @@ impl Offsets {
 
     /// Finds the next messages, unfiltered. An offset before the start of the queue means its start.
     pub async fn scan(&self, request: &PullRequest<'_>) -> Result<Pulled> {
+        self.require_readable(request.queue)?;
         let (group, queue, from) = (request.group.clone(), request.queue.clone(), request.from);
         let found = self.store.read(move |state| {
             let start = state.queue_range(queue.topic.as_str(), queue.id)?.start;

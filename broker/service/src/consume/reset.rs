@@ -1,13 +1,16 @@
-//! Resets of a consumer group in this broker group: of a whole topic, or of chosen queues as RocketMQ's tools do it.
+//! Moves consumer groups in this broker group: resets of a whole topic or of chosen queues, skipping one message, and
+//! purging a topic.
 
 use std::ops::Range;
 use std::time::Instant;
 
 use mainstay_messaging::classic::{GroupChange, TopicQueue};
-use mainstay_messaging::{Command, GroupName, QueueOffset, ResetGroup, SetOffset, State, TopicName};
+use mainstay_messaging::{
+    Command, GroupName, Outcome, PurgeTopic, QueueOffset, ResetGroup, SetOffset, Skip, State, TopicName,
+};
 use mainstay_record::Timestamp;
 
-use crate::error::Result;
+use crate::error::{Error, Reason, Result};
 use crate::store::{Store, applied, queues_of};
 
 #[derive(Debug)]
@@ -48,6 +51,72 @@ impl Resets {
         });
         // The reset is done. Members that are not told learn of it with their next pull.
         Ok(offsets.await.unwrap_or_default())
+    }
+
+    /// Resets one queue, which must have the offset. Returns the new offset if the group has classic members.
+    pub async fn reset_offset(
+        &self,
+        group: &GroupName,
+        queue: &TopicQueue,
+        offset: QueueOffset,
+        deadline: Instant,
+    ) -> Result<Option<Vec<(TopicQueue, QueueOffset)>>> {
+        let (name, wanted) = (group.clone(), queue.clone());
+        let found = self.store.read(move |state| {
+            Some((
+                state.queue_range(wanted.topic.as_str(), wanted.id)?,
+                state.classic_groups().contains_key(&name),
+            ))
+        });
+        let (range, is_classic) = found.await?.ok_or_else(Error::queue_not_found)?;
+        if !(range.start..=range.end).contains(&offset) {
+            let text = format!("offset is {}, the queue has {} to {}", offset.0, range.start.0, range.end.0);
+            return Err(Error::new(Reason::InvalidOffset, text));
+        }
+        if is_classic {
+            let to = QueueReset {
+                only: Some(queue.id.0.into()),
+                offset: Some(offset),
+                time: Timestamp(0),
+                may_skip: true,
+            };
+            return self.reset_queues(group, &queue.topic, to, deadline).await.map(Some);
+        }
+        let set = SetOffset { group: group.clone(), topic: queue.topic.clone(), queue: queue.id, offset };
+        self.store.propose(Command::SetOffset(set), deadline).await.map(|_| None)
+    }
+
+    /// Returns the new offset if classic members have to be told. They keep the message at their committed offset in
+    /// their memory, so only a reset makes them drop it.
+    pub async fn skip(
+        &self,
+        skip: &Skip,
+        deadline: Instant,
+    ) -> Result<Option<Vec<(TopicQueue, QueueOffset)>>> {
+        self.store.propose(Command::Skip(skip.clone()), deadline).await?;
+        let Skip { group, queue, offset } = skip.clone();
+        let is_pulled_next = self.store.read(move |state| {
+            state.refusal_for_style(&group, &queue.topic).is_some()
+                && state
+                    .committed_offset(group.as_str(), &queue)
+                    .or_else(|| state.assumed_offset(group.as_str(), &queue))
+                    == Some(offset)
+        });
+        match is_pulled_next.await? {
+            true => self.reset_offset(&skip.group, &skip.queue, QueueOffset(offset.0 + 1), deadline).await,
+            false => Ok(None),
+        }
+    }
+
+    /// Deletes the queued and delayed messages of a topic, and returns their number.
+    pub async fn purge(&self, name: TopicName, deadline: Instant) -> Result<u64> {
+        match self.store.propose(Command::PurgeTopic(PurgeTopic { name: name.clone() }), deadline).await? {
+            Outcome::Trimmed { messages } => {
+                tracing::info!(topic = %name, messages, "purged topic");
+                Ok(messages)
+            }
+            _ => Err(Error::unexpected_outcome()),
+        }
     }
 
     /// Returns the new offsets.

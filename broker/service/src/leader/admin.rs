@@ -74,6 +74,8 @@ pub(crate) fn rejection(status: &Status) -> Error {
     let reason = match status.code() {
         Code::InvalidArgument => Reason::InvalidArgument,
         Code::ResourceExhausted => Reason::Overloaded,
+        Code::FailedPrecondition => Reason::FailedPrecondition,
+        Code::NotFound => Reason::NotFound,
         // The client's own credentials are right, and clients try again after a timeout.
         Code::Unauthenticated => Reason::Timeout,
         _ => Reason::Internal,

@@ -252,7 +252,7 @@ fn definitions(recorder: &mut Recorder) {
     let kinds = [(TOPIC, TopicKind::Mixed), ("ranked", TopicKind::Priority), ("lined", TopicKind::Fifo)];
     for (topic, kind) in kinds {
         let queues = QueueCount::new(2).expect("two");
-        recorder.apply(Command::CreateTopic(CreateTopic { name: name(topic), kind, queues }));
+        recorder.apply(Command::CreateTopic(CreateTopic::new(name(topic), kind, queues)));
     }
     for (at, order) in [DeliveryOrder::Concurrent, DeliveryOrder::Fifo].into_iter().enumerate() {
         let retry = [
@@ -267,6 +267,8 @@ fn definitions(recorder: &mut Recorder) {
             order,
             max_attempts: 2,
             retry,
+            owner: None,
+            settings: Default::default(),
         }));
     }
     let grants = vec!["publish,subscribe:topic:orders*".parse().expect("a grant")];
@@ -274,6 +276,7 @@ fn definitions(recorder: &mut Recorder) {
         name: UserName::new("user").expect("a name"),
         secret: UserSecret::new("s3cret-s3cret").expect("a secret"),
         rights: Rights::granted(grants).expect("one grant"),
+        quota: Default::default(),
     }));
 }
 

@@ -61,14 +61,15 @@ impl Admin {
 }
 
 fn create_topic(name: &str, kind: TopicKind, queues: QueueCount) -> Command {
-    Command::CreateTopic(CreateTopic { name: topic(name), kind, queues })
+    Command::CreateTopic(CreateTopic::new(topic(name), kind, queues))
 }
 
 /// Creates a topic, a consumer group and a user of this name, each with the command that deletes it.
 fn passing(name: &str, like: &Group, plan: &Plan) -> [(Command, Command); 3] {
     let user = UserName::new(name).unwrap_or_else(|error| panic!("{error}"));
     let secret = UserSecret::new("a-long-secret").unwrap_or_else(|error| panic!("{error}"));
-    let create_user = CreateUser { name: user.clone(), secret, rights: Rights::Admin };
+    let create_user =
+        CreateUser { name: user.clone(), secret, rights: Rights::Admin, quota: Default::default() };
     let delete_group = DeleteGroup { name: group(name), with_dead_letters: true };
     [
         (

@@ -120,10 +120,12 @@ impl ClassicClient {
             order: DeliveryOrder::Concurrent,
             max_attempts: 17,
             retry: RetryPolicy::default(),
+            owner: None,
+            settings: Default::default(),
         }));
         for (name, queues) in [(topic(TOPIC), QUEUES), (TopicName::retry_topic_of(&group(GROUP)), 1)] {
             let queues = QueueCount::new(queues * groups).unwrap_or_else(|error| panic!("{error}"));
-            self.propose(Command::CreateTopic(CreateTopic { name, kind: TopicKind::Mixed, queues }));
+            self.propose(Command::CreateTopic(CreateTopic::new(name, TopicKind::Mixed, queues)));
         }
         let member =
             Member { model: MessageModel::Clustering, subscriptions: [].into(), description: String::new() };
@@ -170,7 +172,9 @@ impl ClassicClient {
                 self.consumed.insert(message.message_id);
             } else {
                 self.retries += 1;
-                self.propose(Command::Publish(RETRY.copy(message, &group(GROUP), time_of_day(context.now))));
+                let copy =
+                    RETRY.copy(message, &group(GROUP), &RetryPolicy::default(), time_of_day(context.now));
+                self.propose(Command::Publish(copy));
             }
         }
         self.change(GroupChange::Commit { queue, offset: pulled.next });

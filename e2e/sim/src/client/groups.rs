@@ -43,6 +43,8 @@ impl Group {
             },
             max_attempts: self.max_attempts,
             retry: RetryPolicy::Customized(RETRY_DELAYS_MS.to_vec()),
+            owner: None,
+            settings: Default::default(),
         }
     }
 }

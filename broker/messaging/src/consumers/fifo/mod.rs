@@ -22,6 +22,7 @@ use mainstay_record::Timestamp;
 
 use crate::consumers::delivery::{LOOK_AHEAD, Lease, Leases, is_due};
 use crate::consumers::group::MAX_UNACKED;
+use crate::consumers::moved::OtherQueues;
 use crate::queues::index::QueueIndex;
 use crate::queues::tags::TagMatch;
 use crate::types::message_group::MessageGroup;
@@ -92,6 +93,16 @@ impl FifoCursor {
         (cursor.locked_groups.len() == locked_groups.len()).then_some(cursor)
     }
 
+    /// A cursor whose messages before `next` are settled, except for those with `leases`.
+    pub(crate) fn with_leases(next: u64, mut leases: Leases, index: &QueueIndex) -> Self {
+        leases.retain(|offset, _| index.get(*offset).is_some());
+        let in_flight = leases.keys().filter_map(|offset| index.get(*offset)?.message_group);
+        let locked_groups: BTreeMap<_, _> = in_flight.map(|message_group| (message_group, next)).collect();
+        let first = leases.first_key_value().map_or(next, |(offset, _)| *offset);
+        Self::restored(next, leases, locked_groups.into_iter().collect(), index)
+            .unwrap_or_else(|| Self::new(first))
+    }
+
     pub(crate) const fn leases(&self) -> &Arc<Leases> {
         &self.leases
     }
@@ -122,6 +133,29 @@ impl FifoCursor {
             .iter()
             .filter_map(|(message_group, locked)| self.next_waiting(*message_group, locked.from, index))
             .min()
+    }
+
+    /// The messages that wait for their message group, in no order.
+    pub(crate) fn waiting_offsets<'a>(&'a self, index: &'a QueueIndex) -> impl Iterator<Item = u64> + 'a {
+        self.locked_groups
+            .iter()
+            .flat_map(move |(message_group, locked)| self.waiting_from(*message_group, locked.from, index))
+    }
+
+    fn waiting_from<'a>(
+        &'a self,
+        message_group: MessageGroup,
+        from: u64,
+        index: &'a QueueIndex,
+    ) -> impl Iterator<Item = u64> + 'a {
+        let waiting = move |from| self.next_waiting(message_group, from, index);
+        std::iter::successors(waiting(from), move |offset| waiting(offset + 1))
+    }
+
+    /// An offset before which all messages of the message group are settled, and from which on its next one is not.
+    pub(crate) fn settled_before(&self, message_group: MessageGroup) -> u64 {
+        let locked = self.locked_groups.get(&message_group);
+        locked.map_or(self.next, |locked| locked.in_flight.first().copied().unwrap_or(locked.from))
     }
 
     pub(crate) fn is_waiting(&self, index: &QueueIndex, offset: u64) -> bool {
@@ -177,8 +211,15 @@ impl FifoCursor {
     }
 
     /// Counts each message group once. Returns at least 1 if the next `LOOK_AHEAD` messages all have to wait, so that a
-    /// receive moves past them.
-    pub(crate) fn count_new(&self, index: &QueueIndex, tags: &TagMatch, most: usize) -> usize {
+    /// receive moves past them. So it does if a receive would get up to a message that `others` hold back: the
+    /// messages that it passes may be those that another queue waits for.
+    pub(crate) fn count_new(
+        &self,
+        index: &QueueIndex,
+        tags: &TagMatch,
+        others: OtherQueues<'_>,
+        most: usize,
+    ) -> usize {
         if self.is_full() || most == 0 {
             return 0;
         }
@@ -189,6 +230,9 @@ impl FifoCursor {
                 return (singles + message_groups.len()).max(1);
             }
             let Some((offset, message)) = index.next_match(from, tags) else { break };
+            if others.hold_back(&message) {
+                return (singles + message_groups.len()).max(usize::from(offset > self.next));
+            }
             match message.message_group {
                 None => singles += 1,
                 Some(message_group) if !self.locked_groups.contains_key(&message_group) => {
@@ -227,10 +271,11 @@ impl FifoCursor {
             DueEntry::Message(offset) => Box::new(std::iter::once(offset)),
             DueEntry::MessageGroup(message_group) => {
                 Box::new(self.locked_groups.get(&message_group).into_iter().flat_map(move |locked| {
-                    let waiting = move |from| self.next_waiting(message_group, from, index);
-                    let waiting =
-                        std::iter::successors(waiting(locked.from), move |offset| waiting(offset + 1));
-                    locked.in_flight.iter().copied().chain(waiting)
+                    locked.in_flight.iter().copied().chain(self.waiting_from(
+                        message_group,
+                        locked.from,
+                        index,
+                    ))
                 }))
             }
         }

@@ -160,6 +160,10 @@ impl FifoCursor {
                 self.next = index.end();
                 break;
             };
+            if receive.others.hold_back(&message) {
+                self.next = offset;
+                break;
+            }
             let waits = message.message_group.is_some_and(|message_group| {
                 receive.received.failed.contains(&message_group)
                     || !self.may_follow(message_group, offset, receive)

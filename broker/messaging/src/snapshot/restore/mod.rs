@@ -148,6 +148,10 @@ impl Builder {
             (item::AUTO_CREATED, Section::Groups) => self.auto_created(),
             (item::CLASSIC, Section::Groups) => self.classic_group(input),
             (item::TOPIC, at) if at > Section::Start && at <= Section::Subscriptions => self.topic(input),
+            (item::TOPIC_DETAILS, Section::Tags) => self.in_topic("topic", |topic| topic.details(input)),
+            (item::SKIPPED, Section::Subscriptions) => {
+                self.in_topic("skipped message", |topic| topic.skipped(input))
+            }
             (item::TAG, Section::Tags) => self.in_topic("tag", |topic| topic.tag(input)),
             (item::FREE_TAG, Section::Tags) => self.in_topic("tag", TopicBuilder::free_tag),
             (item::QUEUE, Section::Tags | Section::Queues) => {
@@ -252,7 +256,7 @@ impl Builder {
         if self.finish_topic()?.is_some_and(|last| last >= topic.name) {
             return Err(invalid("topic", "sort order"));
         }
-        let share = topic.queues_in(self.state.broker_group, self.state.initial_groups);
+        let share = topic.readable_queues_in(self.state.broker_group, self.state.initial_groups);
         self.topic = Some(TopicBuilder::new(topic, share as usize));
         self.at = Section::Tags;
         Ok(())
@@ -312,7 +316,8 @@ const fn name_of(kind: u8) -> Option<&'static str> {
         item::FEATURES => Some("feature level"),
         item::USER => Some("user"),
         item::GROUP | item::AUTO_CREATED | item::CLASSIC => Some("consumer group"),
-        item::TOPIC => Some("topic"),
+        item::TOPIC | item::TOPIC_DETAILS => Some("topic"),
+        item::SKIPPED => Some("skipped message"),
         item::TAG | item::FREE_TAG => Some("tag"),
         item::QUEUE => Some("queue"),
         item::CHUNK => Some("chunk"),

@@ -4,17 +4,17 @@ use super::{RestoreError, invalid, read};
 use crate::codec::fields::Reader;
 use crate::consumers::concurrent::ConcurrentCursor;
 use crate::consumers::cursor::Cursor;
+use crate::consumers::delivery::Skipped;
 use crate::consumers::fifo::FifoCursor;
 use crate::consumers::group::DeliveryOrder;
-use crate::consumers::subscription::Subscription;
+use crate::consumers::subscription::{MAX_SKIPPED, Subscription};
 use crate::queues::chunk::Chunk;
 use crate::queues::index::QueueIndex;
-use crate::queues::tags::TagTable;
 use crate::snapshot::item;
 use crate::state::TopicState;
-use crate::topics::Topic;
-use crate::types::Revision;
+use crate::topics::{MAX_QUEUES, Topic};
 use crate::types::receipt_handle::DeliveryToken;
+use crate::types::{QueueId, Revision};
 
 /// A subscription with the cursors that were read so far.
 #[derive(Debug)]
@@ -24,6 +24,7 @@ struct OpenSubscription {
     next_queue: u32,
     attempts: Vec<(u64, DeliveryToken)>,
     cursors: Vec<Cursor>,
+    skipped: Skipped,
 }
 
 /// A topic with the current queue or subscription.
@@ -38,13 +39,28 @@ pub(super) struct TopicBuilder {
 
 impl TopicBuilder {
     pub(super) fn new(topic: Topic, share: usize) -> Self {
-        let state = TopicState {
-            topic,
-            queues: Vec::new(),
-            tags: TagTable::default(),
-            subscriptions: foldhash::HashMap::default(),
-        };
+        let state = TopicState::new(topic, Vec::new());
         Self { state, share, queue: None, subscription: None, last_subscription: None }
+    }
+
+    pub(super) fn details(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
+        let details = read("topic", input, item::topic_details)?;
+        if details.queues > MAX_QUEUES || (details.queues as usize) < self.share {
+            return Err(invalid("topic", "number of queues"));
+        }
+        self.share = details.queues as usize;
+        (self.state.moved_through, self.state.sizes) = (details.moved_through, details.sizes);
+        Ok(())
+    }
+
+    pub(super) fn skipped(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
+        const ITEM: &str = "skipped message";
+        let open = self.subscription.as_mut().ok_or(RestoreError::Misplaced { item: ITEM })?;
+        let (queue, offset) =
+            read(ITEM, input, |input| Ok((input.u32_le("queue")?, input.u64_le("offset")?)))?;
+        let exists = self.state.queues.get(queue as usize).is_some_and(|index| index.get(offset).is_some());
+        let is_new = open.skipped.len() < MAX_SKIPPED && open.skipped.insert((QueueId(queue), offset));
+        if exists && is_new { Ok(()) } else { Err(invalid(ITEM, "offset")) }
     }
 
     pub(super) fn tag(&mut self, input: &mut Reader<'_>) -> Result<(), RestoreError> {
@@ -102,8 +118,14 @@ impl TopicBuilder {
         if !attempts.is_empty() && !order.is_fifo() {
             return Err(invalid("subscription", "attempts"));
         }
-        self.subscription =
-            Some(OpenSubscription { group, order, next_queue, attempts, cursors: Vec::new() });
+        self.subscription = Some(OpenSubscription {
+            group,
+            order,
+            next_queue,
+            attempts,
+            cursors: Vec::new(),
+            skipped: Skipped::new(),
+        });
         Ok(())
     }
 
@@ -136,7 +158,7 @@ impl TopicBuilder {
     }
 
     fn finish_subscription(&mut self) -> Result<(), RestoreError> {
-        if let Some(OpenSubscription { group, order: _, next_queue, attempts, cursors }) =
+        if let Some(OpenSubscription { group, order: _, next_queue, attempts, cursors, skipped }) =
             self.subscription.take()
         {
             if cursors.len() != self.share {
@@ -144,7 +166,7 @@ impl TopicBuilder {
             }
             self.state
                 .subscriptions
-                .insert(group, Subscription::restored(cursors, next_queue, attempts.into()));
+                .insert(group, Subscription::restored(cursors, next_queue, attempts.into(), skipped));
         }
         Ok(())
     }

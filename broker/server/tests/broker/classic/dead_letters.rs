@@ -15,7 +15,11 @@ use crate::users;
 async fn resend(server: &Server) {
     let channel = Endpoint::new(format!("http://{}", server.internal())).unwrap().connect().await.unwrap();
     until("a run of resending ends", async || {
-        let request = ResendDeadLettersRequest { consumer_group: "g".to_owned(), limit: u64::MAX };
+        let request = ResendDeadLettersRequest {
+            consumer_group: "g".to_owned(),
+            limit: u64::MAX,
+            ..Default::default()
+        };
         let results = AdminClient::new(channel.clone()).resend_dead_letters(request).await;
         let mut results = results.ok()?.into_inner();
         loop {

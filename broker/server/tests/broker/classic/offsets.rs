@@ -58,7 +58,7 @@ async fn a_reset_by_the_admin_api_is_announced_and_moves_a_consumer_that_ignores
     // The broker tries only once to announce a reset.
     repeat_if_stalled("a reset is announced", async |_, stalls| {
         let (group, topic, to) = ("g".to_owned(), "t".to_owned(), StartPosition::Earliest.into());
-        let reset = ResetConsumerGroupRequest { group, topic, to, to_time_ms: None };
+        let reset = ResetConsumerGroupRequest { group, topic, to, to_time_ms: None, to_offset: None };
         AdminClient::new(channel.clone()).reset_consumer_group(reset).await.ok()?;
         stalls.unless_seen(client.called(RESET_CONSUMER_CLIENT_OFFSET)).await
     })

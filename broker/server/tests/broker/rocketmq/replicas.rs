@@ -12,7 +12,7 @@ pub(super) fn client(group: &Group, node: usize) -> Client {
 /// Creates the topic, and waits until each node has applied it.
 pub(super) async fn create_topic(group: &Group, kind: TopicKind) {
     let (name, queues) = (TopicName::new("t").unwrap(), QueueCount::new(4).unwrap());
-    group.propose(Command::CreateTopic(CreateTopic { name, kind, queues })).await;
+    group.propose(Command::CreateTopic(CreateTopic::new(name, kind, queues))).await;
     for node in group.running() {
         let handle = group.handle(node);
         until("the topic is known", async || handle.metadata().topic("t").map(drop)).await;

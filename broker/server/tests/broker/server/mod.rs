@@ -204,11 +204,11 @@ impl Server {
     }
 
     pub(crate) async fn create_topic_of(&self, kind: TopicKind, name: &str, queues: u32) {
-        let create = Command::CreateTopic(CreateTopic {
-            name: TopicName::new(name).unwrap(),
+        let create = Command::CreateTopic(CreateTopic::new(
+            TopicName::new(name).unwrap(),
             kind,
-            queues: QueueCount::new(queues).unwrap(),
-        });
+            QueueCount::new(queues).unwrap(),
+        ));
         let outcome = self.broker.group().propose(create, soon()).await.unwrap();
         assert_eq!(outcome, Outcome::TopicCreated { created: true });
     }

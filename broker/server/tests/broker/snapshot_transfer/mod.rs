@@ -230,7 +230,7 @@ async fn the_divergent_tail_of_the_follower_is_quarantined() {
 /// Sends a message that is delivered in an hour. Its body keeps the log from being truncated any further.
 async fn pin_log_start(group: &Group) {
     let (name, queues) = (TopicName::new("later").unwrap(), QueueCount::new(1).unwrap());
-    let topic = Command::CreateTopic(CreateTopic { name, kind: TopicKind::Delay, queues });
+    let topic = Command::CreateTopic(CreateTopic::new(name, TopicKind::Delay, queues));
     let Command::Publish(message) = publish("later", "kept") else { unreachable!("it publishes") };
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64;
     let kind = MessageKind::Delay { deliver_at: Timestamp(now + 3_600_000) };

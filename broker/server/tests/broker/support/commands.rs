@@ -13,7 +13,7 @@ use super::{soon, until};
 
 pub(crate) fn create_topic(name: &str) -> Command {
     let name = TopicName::new(name).unwrap();
-    Command::CreateTopic(CreateTopic { name, kind: TopicKind::Normal, queues: QueueCount::new(1).unwrap() })
+    Command::CreateTopic(CreateTopic::new(name, TopicKind::Normal, QueueCount::new(1).unwrap()))
 }
 
 pub(crate) fn create_group(name: &str) -> Command {
@@ -24,6 +24,8 @@ pub(crate) fn create_group(name: &str) -> Command {
         order: DeliveryOrder::Concurrent,
         max_attempts: 3,
         retry: RetryPolicy::default(),
+        owner: None,
+        settings: Default::default(),
     })
 }
 

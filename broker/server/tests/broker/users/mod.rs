@@ -28,18 +28,18 @@ pub(crate) fn rights(grants: &[&str]) -> Rights {
 /// Creates a user with the secret key [`SECRET`].
 pub(crate) fn create(name: &str, rights: Rights) -> Command {
     let (name, secret) = (UserName::new(name).unwrap(), UserSecret::new(SECRET).unwrap());
-    Command::CreateUser(CreateUser { name, secret, rights })
+    Command::CreateUser(CreateUser { name, secret, rights, quota: Default::default() })
 }
 
 /// Changes a user's secret key to [`NEW_SECRET`].
 pub(crate) fn change_secret(name: &str) -> Command {
     let (name, secret) = (UserName::new(name).unwrap(), UserSecret::new(NEW_SECRET).unwrap());
-    Command::ChangeUser(ChangeUser { name, secret: Some(secret), rights: None })
+    Command::ChangeUser(ChangeUser { name, secret: Some(secret), rights: None, quota: None })
 }
 
 pub(crate) fn change_rights(name: &str, rights: Rights) -> Command {
     let name = UserName::new(name).unwrap();
-    Command::ChangeUser(ChangeUser { name, secret: None, rights: Some(rights) })
+    Command::ChangeUser(ChangeUser { name, secret: None, rights: Some(rights), quota: None })
 }
 
 pub(crate) fn delete(name: &str) -> Command {

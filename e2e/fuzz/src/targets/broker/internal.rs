@@ -181,7 +181,13 @@ fn orders() -> Vec<(&'static str, Vec<u8>)> {
 
 fn definitions() -> Vec<(&'static str, Vec<u8>)> {
     use control::*;
-    let topic = Topic { name: "orders".to_owned(), r#type: TopicType::Normal as i32, queues: 2, revision: 0 };
+    let topic = Topic {
+        name: "orders".to_owned(),
+        r#type: TopicType::Normal as i32,
+        queues: 2,
+        revision: 0,
+        ..Default::default()
+    };
     let retry = CustomizedRetry { delays_ms: vec![1, 2, 3] };
     let group = ConsumerGroup {
         name: "billing".to_owned(),
@@ -193,7 +199,7 @@ fn definitions() -> Vec<(&'static str, Vec<u8>)> {
     };
     let rights = Some(Rights { admin: false, grants: vec!["publish:topic:orders*".to_owned()] });
     let secret = || Some(UserSecret { text: "s3cret-s3cret".to_owned() });
-    let user = Some(User { name: "user".to_owned(), rights: rights.clone(), revision: 0 });
+    let user = Some(User { name: "user".to_owned(), rights: rights.clone(), revision: 0, quota: None });
     let name = || "user".to_owned();
     vec![
         ("CreateTopic", CreateTopicRequest { topic: Some(topic) }.encode_to_vec()),
@@ -202,7 +208,10 @@ fn definitions() -> Vec<(&'static str, Vec<u8>)> {
             CreateConsumerGroupRequest { group: Some(group), by_use: true }.encode_to_vec(),
         ),
         ("CreateUser", CreateUserRequest { user, secret: secret() }.encode_to_vec()),
-        ("ChangeUser", ChangeUserRequest { name: name(), secret: secret(), rights }.encode_to_vec()),
+        (
+            "ChangeUser",
+            ChangeUserRequest { name: name(), secret: secret(), rights, quota: None }.encode_to_vec(),
+        ),
         ("DescribeUser", DescribeUserRequest { name: name() }.encode_to_vec()),
         ("DeleteUser", DeleteUserRequest { name: name() }.encode_to_vec()),
         (
@@ -217,7 +226,13 @@ fn definitions() -> Vec<(&'static str, Vec<u8>)> {
 fn queries() -> Vec<(&'static str, Vec<u8>)> {
     use control::*;
     let (topic, group) = (|| "orders".to_owned(), || "billing".to_owned());
-    let reset = ResetConsumerGroupRequest { group: group(), topic: topic(), to: 0, to_time_ms: Some(5) };
+    let reset = ResetConsumerGroupRequest {
+        group: group(),
+        topic: topic(),
+        to: 0,
+        to_time_ms: Some(5),
+        to_offset: None,
+    };
     let question = ProducerQuestion { transaction_id: "x".to_owned(), message: b"\x0a\x00".to_vec().into() };
     let show = ShowQuarantineRequest { member: "dev".to_owned(), file: "../x".to_owned(), skip: 1, limit: 2 };
     let republish = RepublishQuarantineRequest { member: "dev".to_owned(), file: "a.batches".to_owned() };
@@ -229,12 +244,19 @@ fn queries() -> Vec<(&'static str, Vec<u8>)> {
         ("PeekMessages", peek.encode_to_vec()),
         ("TraceMessage", TraceMessageRequest { message_id: "01FUZZ".to_owned() }.encode_to_vec()),
         ("ListDeadLetters", ListDeadLettersRequest { consumer_group: group() }.encode_to_vec()),
-        ("ResendDeadLetters", ResendDeadLettersRequest { consumer_group: group(), limit: 9 }.encode_to_vec()),
+        (
+            "ResendDeadLetters",
+            ResendDeadLettersRequest { consumer_group: group(), limit: 9, ..Default::default() }
+                .encode_to_vec(),
+        ),
         ("ListTransactions", ListTransactionsRequest { topic: topic(), limit: 3 }.encode_to_vec()),
         ("AskProducers", AskProducersRequest { topic: topic(), questions: vec![question] }.encode_to_vec()),
         ("ShowQuarantine", show.encode_to_vec()),
         ("RepublishQuarantine", republish.encode_to_vec()),
-        ("WatchMetadata", WatchMetadataRequest { after_version: 9, wait_ms: 3 }.encode_to_vec()),
+        (
+            "WatchMetadata",
+            WatchMetadataRequest { after_version: 9, wait_ms: 3, ..Default::default() }.encode_to_vec(),
+        ),
     ]
 }
 

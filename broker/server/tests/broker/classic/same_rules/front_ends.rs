@@ -175,8 +175,13 @@ async fn by_classic(server: &Server, action: Action, topic: &str, with: &[With])
 
 async fn by_admin(server: &Server, action: Action, topic: &str, with: &[With]) -> tonic::Code {
     let (name, r#type) = (topic.to_owned(), TopicType::Mixed.into());
-    let mut reset =
-        ResetConsumerGroupRequest { group: "g".to_owned(), topic: name.clone(), to: 0, to_time_ms: Some(0) };
+    let mut reset = ResetConsumerGroupRequest {
+        group: "g".to_owned(),
+        topic: name.clone(),
+        to: 0,
+        to_time_ms: Some(0),
+        to_offset: None,
+    };
     let mut topic = control::Topic { name, r#type, queues: 1, ..Default::default() };
     for with in with {
         match *with {
