@@ -38,8 +38,7 @@ pub(crate) async fn lock_queues(api: &ClassicApi, request: &Request) -> Handled 
 pub(crate) async fn assignment(api: &ClassicApi, request: &Request) -> Handled {
     let asked: body::QueryAssignment = body::decode(&request.body)?;
     let topic = names::topic(api, request, &asked.topic, UserAction::Subscribe).await?;
-    let group =
-        api.service.members.of(&names::group(api, request, &asked.consumer_group).await?.name).await?;
+    let group = api.service.members.of(&names::group_name(api, request, &asked.consumer_group)?).await?;
     let mode = group.mode(&asked.topic);
     let mut queues = all_queues(api, &topic, mode);
     if mode == RequestMode::Pull && asked.message_model != "BROADCASTING" {

@@ -12,6 +12,7 @@ use mainstay_messaging::{Resource, UserAction};
 use mainstay_proto::control::{Audience, ClientCall, ClientCallResult};
 use mainstay_remoting::{Frame, response};
 use rand::seq::SliceRandom;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::ClassicApi;
@@ -21,6 +22,10 @@ use crate::session::{ANSWER_TIMEOUT, ClientIdentity, Session};
 
 /// How long another broker may take to pass on a one-way request.
 const ONE_WAY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The name in a call that lists the producers of all groups.
+pub(crate) const ALL_PRODUCERS: &str = "";
+/// A broker lists no more producers. A client may claim any number of groups.
+const MAX_LISTED_PRODUCERS: usize = 10_000;
 
 pub(crate) fn client_call(audience: Audience, name: &str, frame: Option<&Frame>) -> ClientCall {
     ClientCall {
@@ -80,6 +85,9 @@ fn call_others(
 
 /// Calls clients that are connected to this broker.
 pub(crate) async fn call_own(api: &ClassicApi, call: &ClientCall) -> ClientCallResult {
+    if call.audience() == Audience::Producer && call.name == ALL_PRODUCERS && call.frame.is_empty() {
+        return ClientCallResult { clients: own_producers(api), ..ClientCallResult::default() };
+    }
     let mut sessions = api.sessions.matching(|identity| is_called(api, identity, call));
     sessions.shuffle(&mut rand::rng());
     let description = |session: &Arc<Session>| session.identity.lock().description.clone();
@@ -100,6 +108,20 @@ pub(crate) async fn call_own(api: &ClassicApi, call: &ClientCall) -> ClientCallR
         }
     }
     result
+}
+
+/// The description of each client with each of its producer groups.
+fn own_producers(api: &ClassicApi) -> Vec<String> {
+    let mut producers = Vec::new();
+    for session in api.sessions.matching(|identity| !identity.producer_groups.is_empty()) {
+        let identity = session.identity.lock();
+        let Ok(mut description) = identity.description.parse::<Value>() else { continue };
+        for group in identity.producer_groups.keys().take(MAX_LISTED_PRODUCERS - producers.len()) {
+            description["producerGroup"] = group.as_str().into();
+            producers.push(description.to_string());
+        }
+    }
+    producers
 }
 
 fn is_called(api: &ClassicApi, identity: &ClientIdentity, call: &ClientCall) -> bool {

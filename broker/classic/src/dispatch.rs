@@ -8,24 +8,25 @@ use mainstay_record::GroupId;
 use mainstay_remoting::request::*;
 use mainstay_remoting::{Frame, FrameKind, Language, response};
 
-use crate::exchange::{Failure, Handled, Request, reject};
+use crate::exchange::{Failure, Handled, Request};
+use crate::namespace::Namespace;
 use crate::session::Session;
 use crate::{
-    ClassicApi, access, admin, assignment, members, offsets, pop, pull, relay, reply, route, send, send_back,
-    transactions,
+    ClassicApi, access, admin, assignment, members, offsets, peek, pop, pull, refused, relay, reply, route,
+    send, send_back, transactions,
 };
 
 /// Stores messages from quarantine again. Only brokers can send it.
 pub(crate) const REPUBLISH: i32 = -1;
 /// RocketMQ 5.0.0 in the field `version` of a request.
-const VERSION_5: i32 = 413;
+pub(crate) const VERSION_5: i32 = 413;
 
 pub(crate) const fn is_send(code: i32) -> bool {
     matches!(code, SEND_MESSAGE | SEND_MESSAGE_V2 | SEND_BATCH_MESSAGE)
 }
 
 pub(crate) const fn may_be_held(code: i32) -> bool {
-    matches!(code, PULL_MESSAGE | LITE_PULL_MESSAGE | POP_MESSAGE)
+    matches!(code, PULL_MESSAGE | LITE_PULL_MESSAGE | POP_MESSAGE | NOTIFICATION)
 }
 
 /// Whether a second execution would store a second message, or fail.
@@ -35,7 +36,7 @@ pub(crate) const fn runs_once(code: i32) -> bool {
 
 /// Whether the request ends a delivery or a transaction, which a second execution may not find any more.
 pub(crate) const fn ends_something(code: i32) -> bool {
-    matches!(code, ACK_MESSAGE | CHANGE_MESSAGE_INVISIBLETIME | END_TRANSACTION)
+    matches!(code, ACK_MESSAGE | BATCH_ACK_MESSAGE | CHANGE_MESSAGE_INVISIBLETIME | END_TRANSACTION)
 }
 
 /// Some clients misread a rejection, and would skip messages. Without a response they try again.
@@ -59,8 +60,9 @@ pub(crate) async fn handle(api: &ClassicApi, request: &mut Request, session: &Ar
         Err(_) if request.code == GET_ROUTEINFO_BY_TOPIC => None,
         user => user?,
     };
-    if request.fields.is_true("nsd") {
-        return Err(reject(response::INVALID_PARAMETER, "namespaceV2 is not supported: use setNamespace"));
+    let namespace = Namespace::of(request)?;
+    if let Some(namespace) = &namespace {
+        namespace.qualify(&mut request.frame, &api.service.config.cluster)?;
     }
     let request = &*request;
     let own_leader = || relay::relay(api, api.service.config.group, request);
@@ -81,13 +83,16 @@ pub(crate) async fn handle(api: &ClassicApi, request: &mut Request, session: &Ar
         SEND_REPLY_MESSAGE | SEND_REPLY_MESSAGE_V2 => reply::reply(api, request).boxed(),
         QUERY_MESSAGE => admin::look_up(api, request, session).boxed(),
         SET_MESSAGE_REQUEST_MODE => members::relay_to_registries(api, request).boxed(),
-        GET_CONSUMER_LIST_BY_GROUP | QUERY_ASSIGNMENT | GET_CONSUMER_CONNECTION_LIST => {
-            relay::relay(api, GroupId::METADATA, request)
-        }
+        GET_CONSUMER_LIST_BY_GROUP | QUERY_ASSIGNMENT => relay::relay(api, GroupId::METADATA, request),
+        GET_CONSUMER_CONNECTION_LIST => admin::consumers_in_cluster(api, request).boxed(),
         code if code != REPUBLISH && handler(api, request).is_some() => own_leader(),
-        code => return Err(unsupported(code)),
+        code => return Err(refused::unsupported(code)),
     };
-    handling.await
+    let mut response = handling.await?;
+    if let Some(namespace) = namespace {
+        namespace.strip_response(request.code, &mut response.frame);
+    }
+    Ok(response)
 }
 
 /// On the leader. `None` for an unknown code.
@@ -111,6 +116,9 @@ pub(crate) fn handler<'a>(api: &'a ClassicApi, request: &'a Request) -> Option<B
         }
         POP_MESSAGE => pop::pop(api, request).boxed(),
         ACK_MESSAGE | CHANGE_MESSAGE_INVISIBLETIME => pop::settle(api, request).boxed(),
+        BATCH_ACK_MESSAGE => pop::acknowledge_batch(api, request).boxed(),
+        PEEK_MESSAGE => peek::peek(api, request).boxed(),
+        NOTIFICATION => peek::notification(api, request).boxed(),
         VIEW_MESSAGE_BY_ID => admin::view_message(api, request).boxed(),
         QUERY_MESSAGE => admin::query_messages(api, request).boxed(),
         UPDATE_AND_CREATE_TOPIC => admin::create_topic(api, request).boxed(),
@@ -123,8 +131,4 @@ pub(crate) fn handler<'a>(api: &'a ClassicApi, request: &'a Request) -> Option<B
             .boxed()
         }
     })
-}
-
-pub(crate) fn unsupported(code: i32) -> Failure {
-    reject(response::REQUEST_CODE_NOT_SUPPORTED, format!(" request type {code} not supported"))
 }

@@ -6,8 +6,9 @@
 //! `access` and `dispatch`, and `relay` takes it to the leader. `exchange` has the types that they share.
 //!
 //! - Producers: `send`, `transactions`, `reply`.
-//! - Consumers: `members`, `liveness`, `id_owners`, `assignment`, `pull`, `unreadable`, `offsets`, `send_back`, `pop`.
-//! - Both: `route`, `names`, `message`.
+//! - Consumers: `members`, `liveness`, `id_owners`, `assignment`, `pull`, `unreadable`, `offsets`, `send_back`, `pop`,
+//!   `peek`.
+//! - Both: `route`, `store_host`, `names`, `namespace`, `message`, `refused`.
 //! - Requests from brokers to clients: `session`, `callbacks`.
 //! - `admin`: what `mqadmin` and the dashboard ask for.
 
@@ -24,15 +25,19 @@ mod liveness;
 mod members;
 mod message;
 mod names;
+mod namespace;
 mod offsets;
+mod peek;
 mod pop;
 mod pull;
+mod refused;
 mod relay;
 mod reply;
 mod route;
 mod send;
 mod send_back;
 mod session;
+mod store_host;
 mod transactions;
 mod unreadable;
 
@@ -48,6 +53,7 @@ use mainstay_service::Service;
 use self::id_owners::IdOwners;
 use self::liveness::Heartbeats;
 use self::session::Sessions;
+use self::store_host::StoreHosts;
 use self::unreadable::FailedReads;
 
 /// The service, and what this broker knows about its classic clients. Clones share their state.
@@ -58,16 +64,19 @@ pub struct ClassicApi {
     heartbeats: Arc<Heartbeats>,
     id_owners: Arc<IdOwners>,
     failed_reads: Arc<FailedReads>,
-    rates: Arc<admin::Rates>,
+    store_hosts: Arc<StoreHosts>,
 }
 
 impl ClassicApi {
-    /// Starts the background task, which ends with the service. Needs a tokio runtime.
+    /// Starts the background tasks, which end with the service. Needs a tokio runtime.
     pub fn start(service: Arc<Service>) -> Self {
-        let (sessions, heartbeats, id_owners, failed_reads, rates) = Default::default();
-        let api = Self { service, sessions, heartbeats, id_owners, failed_reads, rates };
+        let (sessions, heartbeats, id_owners, failed_reads, store_hosts) = Default::default();
+        let api = Self { service, sessions, heartbeats, id_owners, failed_reads, store_hosts };
         tokio::spawn(
             api.service.stop.clone().run_until_cancelled_owned(liveness::run_periodic_work(api.clone())),
+        );
+        tokio::spawn(
+            api.service.stop.clone().run_until_cancelled_owned(store_host::keep_resolved(api.clone())),
         );
         api
     }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tracing::info;
 
 use crate::exchange::{ConnectionEnds, TIMEOUT};
-use crate::{ClassicApi, admin, members};
+use crate::{ClassicApi, members};
 
 /// RocketMQ's limit, which is four heartbeats.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -70,7 +70,6 @@ pub(crate) async fn run_periodic_work(api: ClassicApi) {
         let now = Instant::now();
         api.service.members.forget_gone_receivers(now);
         api.id_owners.forget_silent();
-        admin::sample_rates(api).await;
         let groups = api.service.members.all().await.unwrap_or_default();
         let members = groups
             .iter()

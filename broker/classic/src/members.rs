@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::classic::{Expression, GroupChange, Member, MessageModel, Selector};
-use mainstay_messaging::{GroupName, Resource, UserAction, UserName};
+use mainstay_messaging::{GroupName, Resource, TopicName, UserAction, UserName};
 use mainstay_proto::control::Audience;
 use mainstay_record::GroupId;
 use mainstay_remoting::{Frame, body, request, response};
@@ -120,7 +120,8 @@ pub(crate) async fn relay_to_registries(api: &ClassicApi, request: &Request) -> 
 pub(crate) async fn join(api: &ClassicApi, request: &Request) -> Handled {
     let heartbeat: body::Heartbeat = body::decode(&request.body)?;
     let mut joined = Ok(());
-    for consumer in heartbeat.consumer_data_set.unwrap_or_default() {
+    let consumers = heartbeat.consumer_data_set.into_iter().flatten();
+    for consumer in consumers.filter(|consumer| consumer.group_name != names::TOOLS_GROUP) {
         joined = joined.and(join_group(api, request, client_id(&heartbeat.client_id)?, consumer).await);
     }
     joined.map(|()| ok().into())
@@ -137,6 +138,10 @@ async fn join_group(
     if member.model == MessageModel::Clustering {
         api.service.members.require_classic_style(&group, &known)?;
         id_owners::claim_id(api, request, (group.clone(), client.clone())).await?;
+    }
+    let retries = TopicName::retry_topic_of(&group);
+    if member.subscriptions.contains_key(&retries) {
+        names::permitted_topic(api, request, retries.as_str()).await?;
     }
     if known.members.get(&client) != Some(&member) {
         if !known.members.contains_key(&client)
@@ -166,7 +171,7 @@ pub(crate) async fn leave(api: &ClassicApi, request: &Request) -> Handled {
 }
 
 pub(crate) async fn consumer_list(api: &ClassicApi, request: &Request) -> Handled {
-    let group = names::consumer_group(api, request).await?;
+    let group = names::group_name(api, request, request.fields.text("consumerGroup")?)?;
     let known = api.service.members.of(&group).await?;
     // After an error, clients keep their queues.
     if known.members.is_empty() {

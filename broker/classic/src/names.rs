@@ -1,6 +1,7 @@
 //! Resolves the topics, consumer groups and queues that a request names, and checks its user's right to them.
 //!
-//! Consumer groups and retry topics are created when they are first named, the trace topic when it is first used.
+//! Invariant: a question creates nothing. Consumer groups, retry topics and the trace topic are created by the first
+//! producer or consumer that uses them.
 
 use mainstay_messaging::classic::{MAX_CLIENT_BYTES, TopicQueue};
 use mainstay_messaging::{
@@ -8,10 +9,14 @@ use mainstay_messaging::{
 };
 use mainstay_remoting::WireError;
 use mainstay_remoting::body::MessageQueue;
-use mainstay_remoting::request::GET_ROUTEINFO_BY_TOPIC;
+use mainstay_remoting::request::*;
+use mainstay_service::{Error, Reason};
 
 use crate::exchange::{Failure, Request};
-use crate::{ClassicApi, access};
+use crate::{ClassicApi, access, dispatch};
+
+/// RocketMQ's tools read messages under this name. It needs no consumer group, because they keep no offsets.
+pub(crate) const TOOLS_GROUP: &str = "TOOLS_CONSUMER";
 
 pub(crate) async fn topic(
     api: &ClassicApi,
@@ -37,15 +42,16 @@ pub(crate) async fn permitted_topic(
 }
 
 async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Result<Topic, Failure> {
-    let config = &api.service.config;
-    if let Some(owner) = TopicName::new(name).ok().and_then(|name| name.retry_group()) {
-        group(api, request, owner.as_str()).await?;
+    let (config, is_used) = (&api.service.config, uses_topic(request));
+    match TopicName::new(name).ok().and_then(|name| name.retry_group()) {
+        Some(owner) if is_used => drop(group(api, request, owner.as_str()).await?),
+        Some(owner) => return unused_retry_topic(api, request, &owner).await,
+        None => {}
     }
-    let is_created_by_send = super::dispatch::is_send(request.code)
+    let is_created_by_send = dispatch::is_send(request.code)
         && access::require(api, request, UserAction::Manage, Resource::Topic(name)).is_ok();
     let new = |name: &TopicName| {
-        // Anybody may ask for a route, so that must not create the trace topic.
-        if name.retry_group().is_some() || (name.is_trace() && request.code != GET_ROUTEINFO_BY_TOPIC) {
+        if is_used && (name.retry_group().is_some() || name.is_trace()) {
             return Some((TopicKind::Mixed, config.initial_groups()));
         }
         api.service.catalog.new_by_use(name, TopicKind::Mixed).filter(|_| is_created_by_send)
@@ -53,6 +59,57 @@ async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Resul
     Ok(api.service.catalog.topic_or(name, new, request.deadline()).await?)
 }
 
+/// Whether a producer or a consumer sends this request in order to work with a topic.
+fn uses_topic(request: &Request) -> bool {
+    match request.code {
+        HEART_BEAT | CONSUMER_SEND_MSG_BACK | QUERY_CONSUMER_OFFSET | UPDATE_CONSUMER_OFFSET => true,
+        code => dispatch::is_send(code) || (dispatch::may_be_held(code) && !is_from_tool(request)),
+    }
+}
+
+fn is_from_tool(request: &Request) -> bool {
+    request.fields.get("consumerGroup") == Some(TOOLS_GROUP)
+}
+
+/// The retry topic as it will be once it is used. Tools find a consumer group by this topic, also one of gRPC
+/// consumers, which never use it. It has the queues of the group's dead-letter topic.
+async fn unused_retry_topic(
+    api: &ClassicApi,
+    request: &Request,
+    owner: &GroupName,
+) -> Result<Topic, Failure> {
+    let dead_letters = TopicName::dead_letter_queue_of(owner);
+    let topic = api.service.catalog.topic_or(dead_letters.as_str(), |_| None, request.deadline()).await;
+    let topic = topic.map_err(|error| match error.reason {
+        Reason::TopicNotFound => Error::new(error.reason, format!("consumer group '{owner}' does not exist")),
+        _ => error,
+    })?;
+    Ok(Topic { name: TopicName::retry_topic_of(owner), kind: TopicKind::Mixed, ..topic })
+}
+
+/// Whether `name` is the retry topic of a group that this user's consumer would create.
+pub(crate) fn is_future_retry_topic(api: &ClassicApi, request: &Request, name: &str) -> bool {
+    let owner = TopicName::new(name).ok().and_then(|name| name.retry_group());
+    api.service.config.consumer_groups.auto_create
+        && owner.is_some_and(|owner| group_name(api, request, owner.as_str()).is_ok())
+}
+
+/// The name of a consumer group, whether or not it exists.
+pub(crate) fn group_name(api: &ClassicApi, request: &Request, name: &str) -> Result<GroupName, Failure> {
+    access::require(api, request, UserAction::Subscribe, Resource::Group(name))?;
+    Ok(api.service.catalog.group_name(name)?)
+}
+
+/// The group of a pull.
+pub(crate) async fn pulling_group(api: &ClassicApi, request: &Request) -> Result<GroupName, Failure> {
+    if is_from_tool(request) {
+        group_name(api, request, TOOLS_GROUP)
+    } else {
+        consumer_group(api, request).await
+    }
+}
+
+/// A missing group is created, if the configuration allows it.
 pub(crate) async fn group(api: &ClassicApi, request: &Request, name: &str) -> Result<ConsumerGroup, Failure> {
     access::require(api, request, UserAction::Subscribe, Resource::Group(name))?;
     if let Some(group) = api.service.catalog.metadata().group(name) {

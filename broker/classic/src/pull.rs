@@ -22,7 +22,7 @@ const HAS_SUBSCRIPTION: i32 = 4;
 const CLASS_FILTER: i32 = 8;
 
 pub(crate) async fn pull(api: &ClassicApi, request: &Request) -> Handled {
-    let (group, queue) = (names::consumer_group(api, request).await?, names::queue(api, request).await?);
+    let (group, queue) = (names::pulling_group(api, request).await?, names::queue(api, request).await?);
     let flags: i32 = request.fields.required("sysFlag")?;
     let from = QueueOffset(request.fields.required::<i64>("queueOffset")?.max(0).unsigned_abs());
     let max = batch_size(request.fields.required("maxMsgNums")?);
@@ -110,7 +110,7 @@ async fn begin_pull(
 async fn deliver(api: &ClassicApi, request: &Request, pull: &PullRequest<'_>, mut pulled: Pulled) -> Handled {
     let PullRequest { group, queue, .. } = *pull;
     access::require_again(api, request, group, &queue.topic)?;
-    let mut writer = message::message_writer(api, request.ends);
+    let mut writer = message::message_writer(api, request.store_host);
     let write = |at, stored: StoredMessage| writer.push(&stored.publish, Some(queue), at);
     let loading = api.service.loader.load_pulled(pull, &mut pulled, request.reading(Codecs::CLASSIC), write);
     let memory = match (Box::pin(loading).await.map_err(Failure::from), pulled.messages.first().copied()) {

@@ -19,11 +19,13 @@ use mainstay_service::{
 };
 use tonic::Status;
 
-use crate::exchange::{ConnectionEnds, Failure, Handled, Request, Response};
-use crate::{ClassicApi, callbacks, dispatch};
+use crate::exchange::{ConnectionEnds, Failure, Handled, Request, Response, ok, reject};
+use crate::{ClassicApi, callbacks, dispatch, refused};
 
 /// Smaller responses are covered by the memory of their requests.
 const SMALL_RESPONSE_BYTES: usize = 1 << 10;
+/// Java clients close their connection after a frame of 16 MiB.
+pub(crate) const MAX_JSON_BYTES: usize = 15 << 20;
 
 pub(crate) fn peer_client(channel: PeerChannel) -> ClassicClient<PeerChannel> {
     ClassicClient::new(channel).max_decoding_message_size(MAX_CALL_BYTES)
@@ -34,7 +36,7 @@ async fn on_leader(api: &ClassicApi, target: GroupId, request: &Request, hops: u
     let local = || async {
         let handled = match dispatch::handler(api, request) {
             Some(handling) => handling.await,
-            None => Err(dispatch::unsupported(request.code)),
+            None => Err(refused::unsupported(request.code)),
         };
         match handled {
             Err(Failure::NotLeader) => Err(Error::not_leader()),
@@ -85,6 +87,15 @@ pub(crate) async fn reserve_answer(api: &ClassicApi, bytes: usize, request: &Req
     memory
 }
 
+/// A response whose body grows with the topics, groups or clients, and so counts against the memory budget.
+pub(crate) async fn large_json(api: &ClassicApi, request: &Request, body: String) -> Handled {
+    if body.len() > MAX_JSON_BYTES {
+        return Err(reject(response::SYSTEM_ERROR, "the response does not fit into a frame: ask for less"));
+    }
+    let memory = reserve_answer(api, body.len(), request).await;
+    Ok(Response { frame: ok().with_body(body), memory: Some(memory) })
+}
+
 /// The leader's response, which may be a rejection.
 pub(crate) fn relay<'a>(
     api: &'a ClassicApi,
@@ -132,6 +143,7 @@ fn to_wire(request: &Request) -> ForwardedRequest {
         frame: request.encode(),
         client_address: request.ends.client.to_string(),
         broker_address: request.ends.broker.to_string(),
+        store_host: request.store_host.to_string(),
         user: request.user.as_ref().map(UserName::to_string).unwrap_or_default(),
         age_ms: request.received.elapsed().as_millis() as u64,
     }
@@ -145,5 +157,10 @@ fn from_wire(forwarded: &ForwardedRequest) -> Result<Request, WireError> {
     };
     let request = Request::new(Frame::decode(&forwarded.frame)?, ends, forwarded.user.parse().ok());
     let received = request.received.checked_sub(Duration::from_millis(forwarded.age_ms));
-    Ok(Request { received: received.ok_or(WireError::Invalid("age_ms"))?, ..request })
+    Ok(Request {
+        received: received.ok_or(WireError::Invalid("age_ms"))?,
+        // Older brokers send none.
+        store_host: address(&forwarded.store_host).unwrap_or(ends.broker),
+        ..request
+    })
 }

@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use mainstay_messaging::TRACE_TOPIC;
-use mainstay_node::config::BrokerGroup;
+use mainstay_node::config::{BrokerGroup, Config};
 use mainstay_node::connection::Network;
 use mainstay_record::GroupId;
 use mainstay_remoting::response;
 use mainstay_service::{broker_name, seen_from};
 use serde_json::{Value, json};
 
-use crate::exchange::{Handled, Request, ok_json, reject};
+use crate::exchange::{ConnectionEnds, Handled, Request, ok_json, reject};
 use crate::reply::REPLY_TOPIC_SUFFIX;
 use crate::session::Session;
 use crate::{ClassicApi, names};
 
 /// Producers use the route of this topic to send to a topic that does not exist yet.
-const DEFAULT_TOPIC: &str = "TBW102";
+pub(crate) const DEFAULT_TOPIC: &str = "TBW102";
 const READ: u8 = 4;
 pub(crate) const READ_WRITE: u8 = 6;
 const READ_WRITE_INHERIT: u8 = 7;
@@ -45,7 +45,10 @@ pub(crate) async fn route(api: &ClassicApi, request: &Request, session: &Session
         {
             Err(failure)
         }
-        Err(_) if is_built_in => route_with(api, session, READ_WRITE, |_| 1),
+        // A new consumer asks for this route before its heartbeat creates the group, and again only after 30 s.
+        Err(_) if is_built_in || names::is_future_retry_topic(api, request, name) => {
+            route_with(api, session, READ_WRITE, |_| 1)
+        }
         Err(failure) => Err(reject(
             response::TOPIC_NOT_EXIST,
             format!("No topic route info in name server for the topic: {name} ({failure})"),
@@ -89,10 +92,9 @@ pub(crate) fn cluster_info(api: &ClassicApi, session: &Session) -> Handled {
 fn broker_data(api: &ClassicApi, session: &Session, group: &BrokerGroup) -> Value {
     let config = &api.service.config;
     let address = match session.network {
-        Network::Local => config
-            .classic_addresses
-            .of(group.id)
-            .unwrap_or_else(|| default_address(&group.address, session.ends.broker)),
+        Network::Local => {
+            local_address(config, group).unwrap_or_else(|| reached_address(config, session.ends).to_string())
+        }
         Network::External => group.address.clone(),
     };
     json!({
@@ -102,10 +104,16 @@ fn broker_data(api: &ClassicApi, session: &Session, group: &BrokerGroup) -> Valu
     })
 }
 
-/// The host of a group's gRPC address, with the port that the client has `reached`.
-fn default_address(grpc: &str, reached: SocketAddr) -> String {
-    match grpc.rsplit_once(':') {
-        Some(("0.0.0.0" | "[::]", _)) | None => reached.to_string(),
-        Some((host, _)) => format!("{host}:{}", reached.port()),
-    }
+/// The address of a group for clients of the classic port: the configured one, or the host of its gRPC address with
+/// the classic port. `None` if that host is a wildcard.
+pub(crate) fn local_address(config: &Config, group: &BrokerGroup) -> Option<String> {
+    config.classic_addresses.of(group.id).or_else(|| match group.address.rsplit_once(':')? {
+        ("0.0.0.0" | "[::]", _) => None,
+        (host, _) => Some(format!("{host}:{}", config.listen.classic?.port())),
+    })
+}
+
+/// The address that a client has reached, but never with the VIP port: clients subtract 2 from the port in a route.
+pub(crate) fn reached_address(config: &Config, ends: ConnectionEnds) -> SocketAddr {
+    SocketAddr::new(ends.broker.ip(), config.listen.classic.unwrap_or(ends.broker).port())
 }

@@ -2,6 +2,7 @@
 //!
 //! Every call is answered a little before its deadline, so that the response arrives in time.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,8 @@ use crate::rejection::{Checked, Rejection};
 
 /// The user of a forwarded call, as the first broker has authenticated it.
 const USER_HEADER: &str = "x-mainstay-user";
+/// The address of the client of a forwarded poll.
+const ADDRESS_HEADER: &str = "x-mainstay-client-address";
 /// Prefix of the metadata with which clients describe themselves.
 const CLIENT_HEADERS: &str = "x-mq-";
 const CLIENT_ID_HEADER: &str = "x-mq-client-id";
@@ -77,6 +80,8 @@ pub(crate) struct Caller {
     pub(crate) hops: u32,
     /// The client's connection, if it is connected to this broker.
     pub(crate) connection: Option<ConnectionHandle>,
+    /// The other end of `connection`.
+    pub(crate) peer: Option<SocketAddr>,
     /// Pays for the filter of a poll. Other calls have none.
     pub(crate) account: Option<Arc<Account>>,
     pub(crate) network: Network,
@@ -99,6 +104,7 @@ impl Caller {
             timeout: text(TIMEOUT_HEADER).and_then(parse_timeout),
             hops,
             connection: None,
+            peer: None,
             account: None,
             network: Network::Local,
             session: None,
@@ -133,6 +139,26 @@ impl Caller {
     /// The client id as it is recorded in the log, or an empty text.
     pub(crate) fn client_name(&self) -> String {
         self.client_id().unwrap_or_default().to_owned()
+    }
+
+    /// The language that the client library names, or an empty text.
+    pub(crate) fn language(&self) -> &str {
+        self.metadata.get(LANGUAGE_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+
+    /// The client's address, also in a forwarded call if the other broker has passed it on.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        match self.hops {
+            0 => self.peer,
+            _ => self.metadata.get(ADDRESS_HEADER)?.to_str().ok()?.parse().ok(),
+        }
+    }
+
+    /// Adds the client's address to the metadata of a forwarded call.
+    pub(crate) fn pass_address(&self, metadata: &mut MetadataMap) {
+        if let Some(Ok(address)) = self.address().map(|address| address.to_string().parse()) {
+            metadata.insert(ADDRESS_HEADER, address);
+        }
     }
 
     /// The authenticated user, also of a forwarded call. A client cannot name it in its metadata.

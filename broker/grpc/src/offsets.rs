@@ -82,7 +82,7 @@ pub(crate) async fn update_offset(
     on_leader(api, caller, target, RetryRule::Idempotent, local, remote).await
 }
 
-/// The queue that a call names, and its broker group.
+/// The queue that a call names, and its broker group. A missing topic is not created.
 ///
 /// # Errors
 /// `BAD_REQUEST` if the queue is missing or does not exist.
@@ -92,7 +92,7 @@ pub(crate) async fn find_queue(
     deadline: Instant,
 ) -> Checked<(GroupId, TopicQueue)> {
     let queue = queue.ok_or_else(|| Rejection::new(Code::BadRequest, "message_queue is missing"))?;
-    let topic = api.service.catalog.topic(&full_name(queue.topic.as_ref()), deadline).await?;
+    let topic = api.service.catalog.topic_or(&full_name(queue.topic.as_ref()), |_| None, deadline).await?;
     let broker = queue.broker.as_ref().map(|broker| broker.name.as_str()).unwrap_or_default();
     let target = match broker {
         "" => Some(api.service.config.group),

@@ -11,8 +11,8 @@ use mainstay_node::peers::PeerChannel;
 use mainstay_proto::rocketmq::receive_message_response::Content;
 use mainstay_proto::rocketmq::{Code, ReceiveMessageRequest, ReceiveMessageResponse, Status};
 use mainstay_service::{
-    Call, DeliveryTarget, Error, Forwarding, MessageFilter, NoResponse, ReceiveRequest, RetryRule,
-    SizedStream, size_in,
+    Call, DeliveryTarget, Error, Forwarding, MessageFilter, NoResponse, ReceiveRequest, ReceiverPoll,
+    RetryRule, SizedStream, size_in,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Streaming};
@@ -70,6 +70,7 @@ impl ReceiveCall<'_> {
         let mut request = self
             .caller
             .forwarded(ReceiveMessageRequest { long_polling_timeout, ..self.request.clone() }, self.until);
+        self.caller.pass_address(request.metadata_mut());
         let (id, mut client) = (PollId::assign(request.metadata_mut()), peer_client(leader.clone()));
         let ending = async {
             self.ending().await;
@@ -90,7 +91,16 @@ impl ReceiveCall<'_> {
         let topic = service.catalog.topic(&full_name(topic_resource), lookup_end).await?;
         let group = service.catalog.group(&full_name(request.group.as_ref()), &topic, lookup_end).await?;
         let target = DeliveryTarget { group: group.name, order: group.order, topic: topic.name };
-        service.members.note_receiver(&target.group, poll_end);
+        let poll = ReceiverPoll {
+            client: caller.client_id().unwrap_or_default(),
+            language: caller.language(),
+            address: caller.address(),
+            topic: &target.topic,
+            filter: request.filter_expression.as_ref().map_or("*", |filter| &filter.expression),
+            is_sql: matches!(self.filter, MessageFilter::Sql(_)),
+            end: poll_end,
+        };
+        service.members.note_receiver(&target.group, poll);
         let receive = ReceiveRequest {
             group: target.group.clone(),
             topic: target.topic.clone(),

@@ -18,6 +18,7 @@ mod lookup;
 mod progress;
 mod publish;
 mod quarantine;
+mod statistics;
 mod store;
 mod topology;
 mod transactions;
@@ -42,11 +43,14 @@ pub use self::catalog::sync::sync_metadata;
 pub use self::catalog::updates::Updates;
 pub use self::catalog::{Catalog, DeliveryPolicy, wire};
 pub use self::compression::Codecs;
-pub use self::consume::deliveries::{Deliveries, MAX_RECEIVE_BATCH, ReceiveRequest, batch_size};
+pub use self::consume::deliveries::{
+    Deliveries, DeliveryPlace, MAX_RECEIVE_BATCH, Peeked, ReceiveRequest, batch_size,
+};
 pub use self::consume::filter::{Filters, MessageFilter, TagSyntax};
 pub use self::consume::load::{COPIES_PER_MESSAGE, LoadOptions, Loader};
 pub use self::consume::members::Members;
 pub use self::consume::offsets::{Offsets, Position, PullRequest};
+pub use self::consume::receivers::{Receiver, ReceiverPoll};
 pub use self::consume::reset::{QueueReset, Resets};
 pub use self::consume::visibility::{VisibilityChange, VisibilityLimits};
 pub use self::dead_letters::{DeadLetterQueues, ResendStep, Resent};
@@ -55,11 +59,12 @@ pub use self::leader::admin::{ADMIN_TIMEOUT, admin_hops, forwarded};
 pub use self::leader::relay::{MAX_RELAYED_BYTES, SizedStream, hops_of, next_hop, size_in};
 pub use self::leader::{Call, Forwarding, LeaderRouter, NoResponse, RetryRule, not_leader};
 pub use self::lookup::Lookup;
-pub use self::progress::{Counts, ProgressReports, QueuePosition};
+pub use self::progress::{ProgressReports, QueuePosition, QueueTimes};
 pub use self::publish::limits::{FieldSizes, MAX_BODY_BYTES, MAX_PROPERTY_BYTES, MessageLimits};
 pub use self::publish::pending::{PendingSend, QueueChoice, Receipt, Receipts};
 pub use self::publish::{GroupChoice, MESSAGE_GROUP, Publisher};
 pub use self::quarantine::{Quarantine, QuarantineContents, QuarantinedPublish};
+pub use self::statistics::{Statistics, StorageFigures, Throughput, Totals, Window};
 pub use self::topology::{Topology, broker_name, seen_from};
 pub use self::transactions::Transactions;
 pub use self::transactions::checks::Producers;
@@ -89,6 +94,7 @@ pub struct Service {
     pub members: Members,
     pub resets: Resets,
     pub progress: ProgressReports,
+    pub statistics: Statistics,
     pub dead_letters: DeadLetterQueues,
     pub lookup: Lookup,
     pub quarantine: Quarantine,
@@ -128,6 +134,7 @@ impl Service {
             offsets: Offsets::new(store.clone(), members.clone()),
             resets: Resets::new(store.clone()),
             progress: ProgressReports::new(store.clone(), topology.clone()),
+            statistics: Statistics::start(store.clone(), config.data.clone(), &stop),
             dead_letters: DeadLetterQueues::new(store.clone(), catalog.clone(), topology.clone()),
             lookup: Lookup::new(store),
             quarantine: Quarantine::new(config.member.clone(), replica, fs),

@@ -1,6 +1,6 @@
 //! How far the queues of this broker group have come, and how far consumer groups have read them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,18 +31,25 @@ pub struct QueuePosition {
     pub offset: QueueOffset,
     /// When the message before `offset` was stored, in milliseconds since 1970, or 0.
     pub last_stored_at: u64,
+    /// Messages that were delivered and not acknowledged. Consumers that pull do not tell.
+    pub in_flight: u64,
 }
 
-/// The number of messages that were ever stored and consumed.
+/// When messages of a queue were stored, in milliseconds since 1970. `None` if there is no such message.
 #[derive(Debug)]
-pub struct Counts {
-    pub stored: HashMap<TopicName, u64>,
-    pub consumed: HashMap<GroupName, u64>,
+pub struct QueueTimes {
+    pub queue: TopicQueue,
+    pub oldest: Option<u64>,
+    pub newest: Option<u64>,
+    /// The last message that the consumer group has consumed.
+    pub consumed: Option<u64>,
+    /// The first message that it has not consumed.
+    pub unconsumed: Option<u64>,
 }
 
 impl QueuePosition {
     fn at(state: &State, (queue, range): (TopicQueue, Range<QueueOffset>), offset: QueueOffset) -> Self {
-        Self { last_stored_at: time_before(state, &queue, offset), queue, range, offset }
+        Self { last_stored_at: time_before(state, &queue, offset), queue, range, offset, in_flight: 0 }
     }
 }
 
@@ -115,12 +122,50 @@ impl ProgressReports {
     ) -> Result<Vec<QueuePosition>> {
         self.store
             .read(move |state| {
-                let at_commit = |(queue, range): (TopicQueue, Range<_>)| {
-                    let offset = state.committed_offset(group.as_str(), &queue).unwrap_or(range.start);
-                    QueuePosition::at(state, (queue, range), offset)
-                };
                 let topics = topics.unwrap_or_else(|| topics_read_by(state, &group));
-                topics.iter().flat_map(|topic| queues_of(state, topic)).map(at_commit).collect()
+                topics.iter().flat_map(|topic| commits(state, &group, topic)).collect()
+            })
+            .await
+    }
+
+    /// The committed offsets of all consumer groups, by group and topic. Fails if they are more than `most`.
+    pub async fn all_committed(
+        &self,
+        most: usize,
+    ) -> Result<BTreeMap<GroupName, BTreeMap<TopicName, Vec<QueuePosition>>>> {
+        let found = self.store.read(move |state| {
+            let (mut groups, mut room) = (BTreeMap::<_, BTreeMap<_, _>>::new(), most);
+            for subscriber in state.subscribers() {
+                let positions: Vec<_> = commits(state, subscriber.group, subscriber.topic).collect();
+                room = room.checked_sub(positions.len())?;
+                groups
+                    .entry(subscriber.group.clone())
+                    .or_default()
+                    .insert(subscriber.topic.clone(), positions);
+            }
+            Some(groups)
+        });
+        found.await?.ok_or_else(|| {
+            let why =
+                format!("the consumer groups have more than {most} offsets: ask for one group at a time");
+            Error::new(Reason::FailedPrecondition, why)
+        })
+    }
+
+    pub async fn times(&self, group: GroupName, topic: TopicName) -> Result<Vec<QueueTimes>> {
+        self.store
+            .read(move |state| {
+                let times = |QueuePosition { queue, range, offset, .. }| {
+                    let at = |offset: Option<u64>| Some(state.queued_at(&queue, QueueOffset(offset?))?.0);
+                    QueueTimes {
+                        oldest: at(Some(range.start.0)),
+                        newest: at(range.end.0.checked_sub(1)),
+                        consumed: at(offset.0.checked_sub(1)),
+                        unconsumed: at(Some(offset.0)),
+                        queue,
+                    }
+                };
+                commits(state, &group, &topic).map(times).collect()
             })
             .await
     }
@@ -141,23 +186,6 @@ impl ProgressReports {
 
     pub async fn topics_of_group(&self, group: GroupName) -> Result<BTreeSet<TopicName>> {
         self.store.read(move |state| topics_read_by(state, &group)).await
-    }
-
-    /// Followers have counts as well, so that a new leader knows its rates at once.
-    pub async fn counts(&self) -> Result<Counts> {
-        self.store
-            .inspect(|state| Counts {
-                stored: state.stored_counts().collect(),
-                consumed: state.consumed_counts().collect(),
-            })
-            .await
-    }
-
-    /// The share of the volume that the log takes, from 0 to 1.
-    pub fn disk_ratio(&self) -> f64 {
-        let log = self.store.replica.log();
-        let used = log.segments().iter().map(|segment| segment.file_bytes as f64).sum::<f64>();
-        used / (1.0 + used + log.available() as f64)
     }
 
     /// How long no consumer has used the consumer group, as far as this leader knows.
@@ -203,6 +231,16 @@ impl ProgressReports {
         }
         Ok(())
     }
+}
+
+/// The group's committed offset in each queue of the topic, or the start of the queue.
+fn commits(state: &State, group: &GroupName, topic: &TopicName) -> impl Iterator<Item = QueuePosition> {
+    let progress = state.progress(group.as_str(), topic.as_str()).unwrap_or_default();
+    queues_of(state, topic).map(move |(queue, range)| {
+        let offset = state.committed_offset(group.as_str(), &queue).unwrap_or(range.start);
+        let in_flight = progress.get(queue.id.0 as usize).map_or(0, |progress| progress.in_flight);
+        QueuePosition { in_flight, ..QueuePosition::at(state, (queue, range), offset) }
+    })
 }
 
 /// The topics in which the group has offsets, or will have them soon.

@@ -71,12 +71,12 @@ pub(super) async fn delete_topic(api: &ClassicApi, request: &Request) -> Handled
 
 pub(super) fn topic_list(api: &ClassicApi, is_listed: fn(&TopicName) -> bool) -> Response {
     let metadata = api.service.catalog.metadata();
-    let names: Vec<_> = metadata
-        .topics
-        .iter()
-        .filter(|topic| is_listed(&topic.name))
-        .map(|topic| topic.name.as_str())
-        .collect();
+    // Tools find consumer groups by their retry topics, so those are listed before their first use.
+    let retries: Vec<_> =
+        metadata.groups.iter().map(|group| TopicName::retry_topic_of(&group.name)).collect();
+    let all = metadata.topics.iter().map(|topic| &topic.name).chain(&retries);
+    let names: std::collections::BTreeSet<_> =
+        all.filter(|name| is_listed(name)).map(TopicName::as_str).collect();
     ok_json(json!({ "topicList": names }))
 }
 

@@ -1,10 +1,12 @@
 //! The requests of `mqadmin`, `DefaultMQAdminExt` and the dashboard. They ask each broker group on its own.
 
 mod clients;
+mod connections;
 mod lookup;
 mod metadata;
 mod progress;
 mod runtime;
+mod statistics;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -14,10 +16,10 @@ use mainstay_remoting::request::*;
 use crate::exchange::{Handled, Request, ok};
 use crate::{ClassicApi, assignment};
 
+pub(crate) use self::connections::consumers_in_cluster;
 pub(crate) use self::lookup::{look_up, query_messages, view_message};
 pub(crate) use self::metadata::create_topic;
 pub(crate) use self::progress::announce_offsets;
-pub(crate) use self::runtime::{Rates, sample_rates};
 
 /// The handler of a request that only administrators may send. It does nothing before it is awaited.
 pub(super) fn admin_handler<'a>(api: &'a ClassicApi, request: &'a Request) -> Option<BoxFuture<'a, Handled>> {
@@ -41,8 +43,14 @@ pub(super) fn admin_handler<'a>(api: &'a ClassicApi, request: &'a Request) -> Op
         QUERY_TOPIC_CONSUME_BY_WHO => progress::groups_of_topic(api, request).boxed(),
         QUERY_TOPICS_BY_CONSUMER => progress::topics_of_group(api, request).boxed(),
         INVOKE_BROKER_TO_RESET_OFFSET => progress::reset_offsets(api, request).boxed(),
-        GET_CONSUMER_CONNECTION_LIST => clients::consumer_connections(api, request).boxed(),
-        GET_PRODUCER_CONNECTION_LIST => clients::producer_connections(api, request).boxed(),
+        CLONE_GROUP_OFFSET => progress::clone_offsets(api, request).boxed(),
+        GET_BROKER_CONSUME_STATS => progress::all_consume_stats(api, request).boxed(),
+        QUERY_CONSUME_TIME_SPAN => progress::time_spans(api, request).boxed(),
+        VIEW_BROKER_STATS_DATA => async { statistics::stats_data(api, request) }.boxed(),
+        GET_CONSUMER_CONNECTION_LIST => connections::consumers(api, request).boxed(),
+        GET_PRODUCER_CONNECTION_LIST => connections::producers(api, request).boxed(),
+        GET_ALL_PRODUCER_INFO => connections::all_producers(api, request).boxed(),
+        INVOKE_BROKER_TO_GET_CONSUMER_STATUS => clients::consumer_offsets(api, request).boxed(),
         GET_CONSUMER_RUNNING_INFO | CONSUME_MESSAGE_DIRECTLY => clients::ask_consumer(api, request).boxed(),
         // Tools send this with every deletion of a topic. No key can be stored, so there is none to delete.
         DELETE_KV_CONFIG => async { Ok(ok().into()) }.boxed(),

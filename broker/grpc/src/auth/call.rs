@@ -131,6 +131,7 @@ fn caller_of(metadata: MetadataMap, extensions: &Extensions, origin: Origin) -> 
     let mut caller = Caller::new(metadata, origin);
     if let Some(peer) = extensions.get::<PeerInfo>() {
         (caller.connection, caller.network) = (Some(peer.connection()), peer.network);
+        caller.peer = Some(peer.address);
     }
     caller.account = extensions.get().cloned();
     if let Some(ReceivedAt(at)) = extensions.get() {

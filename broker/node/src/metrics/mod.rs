@@ -35,7 +35,7 @@ use prometheus_client::registry::Registry;
 use prometheus_client::registry::Unit;
 
 pub(crate) use self::traffic::Traffic;
-pub use self::traffic::Volume;
+pub use self::traffic::{Flow, FlowCount, Volume};
 use self::traffic_report::TrafficReport;
 use self::traffic_report::family;
 use crate::host::GroupHandle;

@@ -1,7 +1,7 @@
 //! Counts messages by topic and by consumer group.
 //!
 //! Only the leader counts a message, so a sum over all brokers counts it once. Each table has at most [`MAX_SERIES`]
-//! entries, and a scrape removes the entries of deleted topics and consumer groups.
+//! entries, and reading them all removes the entries of deleted topics and consumer groups.
 
 use std::hash::Hash;
 
@@ -29,6 +29,11 @@ impl Volume {
         self.messages += 1;
         self.bytes += message.body.len() as u64;
     }
+
+    const fn merge(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,8 +43,44 @@ pub(super) struct Consumption {
     pub(super) dead_letters: u64,
 }
 
+/// A stream of messages that is counted.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Flow {
+    /// Everything that producers have stored.
+    AllStored,
+    /// Everything that consumers were given.
+    AllDelivered,
+    Stored(TopicName),
+    Delivered(GroupName, TopicName),
+}
+
+/// The counters of a [`Flow`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FlowCount {
+    pub messages: u64,
+    /// Bytes of the bodies.
+    pub bytes: u64,
+    /// Deliveries that have ended in a retry or a dead letter.
+    pub failures: u64,
+}
+
+impl From<Volume> for FlowCount {
+    fn from(Volume { messages, bytes }: Volume) -> Self {
+        Self { messages, bytes, failures: 0 }
+    }
+}
+
+impl From<Consumption> for FlowCount {
+    fn from(consumption: Consumption) -> Self {
+        Self { failures: consumption.retries + consumption.dead_letters, ..consumption.delivered.into() }
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tables {
+    /// The totals include deleted topics, and those that find no place in the tables.
+    all_stored: Volume,
+    all_delivered: Volume,
     pub(super) stored: HashMap<TopicName, Volume>,
     pub(super) consumed: HashMap<(GroupName, TopicName), Consumption>,
     /// By topic and status code. The topic is `None` if it does not exist.
@@ -67,10 +108,34 @@ impl Traffic {
 
     /// Counts messages that were read from the log for a consumer.
     pub fn delivered(&self, group: &GroupName, topic: &TopicName, volume: Volume) {
-        self.0.lock().consume(group, topic, |consumption| {
-            consumption.delivered.messages += volume.messages;
-            consumption.delivered.bytes += volume.bytes;
-        });
+        let mut tables = self.0.lock();
+        tables.all_delivered.merge(volume);
+        tables.consume(group, topic, |consumption| consumption.delivered.merge(volume));
+    }
+
+    /// `None` if the flow is not counted, because its table is full.
+    pub fn count_of(&self, flow: &Flow) -> Option<FlowCount> {
+        let tables = self.0.lock();
+        let (count, entries) = match flow {
+            Flow::AllStored => return Some(tables.all_stored.into()),
+            Flow::AllDelivered => return Some(tables.all_delivered.into()),
+            Flow::Stored(topic) => (tables.stored.get(topic).copied().map(Into::into), tables.stored.len()),
+            Flow::Delivered(group, topic) => {
+                let consumption = tables.consumed.get(&(group.clone(), topic.clone()));
+                (consumption.copied().map(Into::into), tables.consumed.len())
+            }
+        };
+        count.or_else(|| (entries < MAX_SERIES).then(FlowCount::default))
+    }
+
+    /// The counters of all flows that exist and have had messages.
+    pub fn counts(&self, metadata: &Metadata) -> impl Iterator<Item = (Flow, FlowCount)> + use<> {
+        let Tables { all_stored, all_delivered, stored, consumed, .. } = self.existing(metadata);
+        let totals = [(Flow::AllStored, all_stored.into()), (Flow::AllDelivered, all_delivered.into())];
+        let stored = stored.into_iter().map(|(topic, volume)| (Flow::Stored(topic), volume.into()));
+        let delivered =
+            consumed.into_iter().map(|((group, topic), count)| (Flow::Delivered(group, topic), count.into()));
+        totals.into_iter().chain(stored).chain(delivered)
     }
 
     /// Counts a send that this broker has answered to its client with an error.
@@ -86,21 +151,31 @@ impl Traffic {
         metadata: &Metadata,
         subscriptions: impl Iterator<Item = (&'a GroupName, &'a TopicName)>,
     ) -> Tables {
-        let has_topic = |topic: &TopicName| metadata.topic(topic.as_str()).is_some();
-        let mut tables = {
-            let mut tables = self.0.lock();
-            tables.stored.retain(|topic, _| has_topic(topic));
-            tables
-                .consumed
-                .retain(|(group, topic), _| has_topic(topic) && metadata.group(group.as_str()).is_some());
-            tables.failed_sends.retain(|(topic, _), _| topic.as_ref().is_none_or(has_topic));
-            tables.clone()
-        };
+        let mut tables = self.existing(metadata);
         for topic in metadata.topics.iter().filter(|topic| !topic.name.is_derived()) {
             update(&mut tables.stored, &topic.name, |_| {});
         }
         subscriptions.for_each(|(group, topic)| tables.consume(group, topic, |_| {}));
         tables
+    }
+
+    /// Removes the entries of deleted topics and consumer groups, and returns a copy of the rest.
+    fn existing(&self, metadata: &Metadata) -> Tables {
+        let has_topic = |topic: &TopicName| metadata.topic(topic.as_str()).is_some();
+        // Sends wait for the lock, so the names are looked up in the copy.
+        let mut copy = self.0.lock().clone();
+        let topics: Vec<_> = copy.stored.extract_if(|topic, _| !has_topic(topic)).collect();
+        let is_gone = |(group, topic): &(GroupName, TopicName), _: &mut Consumption| {
+            !has_topic(topic) || metadata.group(group.as_str()).is_none()
+        };
+        let subscriptions: Vec<_> = copy.consumed.extract_if(is_gone).collect();
+        let failures: Vec<_> =
+            copy.failed_sends.extract_if(|(topic, _), _| !topic.as_ref().is_none_or(has_topic)).collect();
+        let mut tables = self.0.lock();
+        topics.iter().for_each(|(key, _)| _ = tables.stored.remove(key));
+        subscriptions.iter().for_each(|(key, _)| _ = tables.consumed.remove(key));
+        failures.iter().for_each(|(key, _)| _ = tables.failed_sends.remove(key));
+        copy
     }
 }
 
@@ -113,7 +188,10 @@ impl Tables {
             (
                 Command::Publish(message),
                 Outcome::Published { duplicate: false, .. } | Outcome::ClassicPublished { .. },
-            ) => update(&mut self.stored, &message.topic, |stored| stored.add(message)),
+            ) => {
+                self.all_stored.add(message);
+                update(&mut self.stored, &message.topic, |stored| stored.add(message));
+            }
             (Command::Receive(receive), Outcome::Received { deliveries, dead_letters }) => {
                 self.consume(&receive.group, &receive.topic, |consumption| {
                     consumption.retries +=

@@ -4,24 +4,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use mainstay_messaging::classic::{ClassicGroup, GroupChange, TopicQueue};
 use mainstay_messaging::{FeatureLevel, GroupName, Outcome, State};
 use parking_lot::Mutex;
 
+use super::receivers::{Receiver, ReceiverPoll, Receivers};
 use crate::error::{Error, Reason, Result};
 use crate::store::Store;
-
-/// A gRPC consumer counts as alive for this long after the end of its poll.
-const RECEIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clones share their state.
 #[derive(Debug, Clone)]
 pub struct Members {
     store: Store,
-    /// Until when each consumer group has gRPC consumers.
-    receivers: Arc<Mutex<foldhash::HashMap<GroupName, Instant>>>,
+    receivers: Arc<Mutex<Receivers>>,
 }
 
 impl Members {
@@ -29,23 +26,23 @@ impl Members {
         Self { store, receivers: Arc::default() }
     }
 
-    /// Notes that a gRPC consumer polls the group until `poll_end`.
-    pub fn note_receiver(&self, group: &GroupName, poll_end: Instant) {
-        let until = poll_end + RECEIVER_TIMEOUT;
-        self.receivers
-            .lock()
-            .entry(group.clone())
-            .and_modify(|known| *known = until.max(*known))
-            .or_insert(until);
+    /// Notes that a gRPC consumer polls the group.
+    pub fn note_receiver(&self, group: &GroupName, poll: ReceiverPoll<'_>) {
+        self.receivers.lock().note(group, poll);
+    }
+
+    /// The gRPC consumers that have polled this broker lately, the most recent one last.
+    pub fn receivers(&self, group: &GroupName) -> Vec<Receiver> {
+        self.receivers.lock().of(group)
     }
 
     pub fn forget_gone_receivers(&self, now: Instant) {
-        self.receivers.lock().retain(|_, until| *until > now);
+        self.receivers.lock().forget_gone(now);
     }
 
     /// Rejects classic consumers while gRPC consumers have the group.
     pub fn require_classic_style(&self, group: &GroupName, known: &ClassicGroup) -> Result<()> {
-        let has_receivers = self.receivers.lock().get(group).is_some_and(|until| *until > Instant::now());
+        let has_receivers = self.receivers.lock().own(group, Instant::now());
         if !has_receivers || known.is_clustering() {
             return Ok(());
         }

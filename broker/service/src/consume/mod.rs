@@ -5,5 +5,6 @@ pub(crate) mod filter;
 pub(crate) mod load;
 pub(crate) mod members;
 pub(crate) mod offsets;
+pub(crate) mod receivers;
 pub(crate) mod reset;
 pub(crate) mod visibility;

@@ -129,6 +129,33 @@ impl Resets {
     ) -> Result<Vec<(TopicQueue, QueueOffset)>> {
         let (reader, read) = (group.clone(), topic.clone());
         let offsets = self.store.read(move |state| to.targets(state, &reader, &read)).await?;
+        self.set_offsets(group, topic, offsets, deadline).await
+    }
+
+    /// Resets `group` to the offsets that `source` has committed in the topic, and returns them.
+    pub async fn copy_offsets(
+        &self,
+        source: &GroupName,
+        group: &GroupName,
+        topic: &TopicName,
+        deadline: Instant,
+    ) -> Result<Vec<(TopicQueue, QueueOffset)>> {
+        let (source, read) = (source.clone(), topic.clone());
+        let offsets = self.store.read(move |state| {
+            let with_offset =
+                |(queue, _)| state.committed_offset(source.as_str(), &queue).map(|offset| (queue, offset));
+            queues_of(state, &read).filter_map(with_offset).collect()
+        });
+        self.set_offsets(group, topic, offsets.await?, deadline).await
+    }
+
+    async fn set_offsets(
+        &self,
+        group: &GroupName,
+        topic: &TopicName,
+        offsets: Vec<(TopicQueue, QueueOffset)>,
+        deadline: Instant,
+    ) -> Result<Vec<(TopicQueue, QueueOffset)>> {
         // The commit leaves the other queues without an offset. The second command makes it a reset.
         let reset = |(queue, offset): (TopicQueue, QueueOffset)| {
             let set = SetOffset { group: group.clone(), topic: topic.clone(), queue: queue.id, offset };

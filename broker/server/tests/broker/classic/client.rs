@@ -159,8 +159,9 @@ impl Classic {
     pub(super) async fn once(&mut self, frame: Frame) -> Option<Frame> {
         let (code, response) = (frame.code, self.repeat(frame, is_outcome_unknown).await);
         if is_outcome_unknown(&response) {
-            // The command is in the log. This route creates a consumer group, which is applied after that command.
-            self.call(on_queue(GET_ROUTEINFO_BY_TOPIC, &format!("%RETRY%after-{}", self.opaque))).await;
+            // The command is in the log. This request creates a consumer group, which is applied after that command.
+            let group = format!("after-{}", self.opaque);
+            self.call(set(on_queue(QUERY_CONSUMER_OFFSET, "t"), "consumerGroup", group)).await;
             return None;
         }
         assert_eq!(response.code, SUCCESS, "request {code}: {}", response.remark);

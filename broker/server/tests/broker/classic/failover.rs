@@ -79,7 +79,7 @@ async fn without_a_quorum_neither_a_send_nor_a_send_back_is_confirmed() {
     let (mut group, leader) = start_group(Plan::raft()).await;
     let mut client = connect(&group, leader).await;
     let offset = log_offset(&client.ok(send("a", "")).await);
-    client.ok(on_queue(GET_ROUTEINFO_BY_TOPIC, "%RETRY%g")).await;
+    assert_eq!(client.call(pull("%RETRY%g", 0)).await.code, PULL_NOT_FOUND);
     (1..3).for_each(|next| group.kill((leader + next) % 3));
     for opaque in [client.begin(send("b", "")).await, client.begin(send_back(offset, 0)).await] {
         assert!([SYSTEM_ERROR, SERVICE_NOT_AVAILABLE].contains(&client.response(opaque).await.unwrap().code));

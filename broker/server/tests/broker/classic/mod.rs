@@ -1,6 +1,7 @@
 //! The classic protocol, frame by frame. This module has the requests, for topic `t` and group `g`.
 
 mod access;
+mod addresses;
 mod both_protocols;
 mod client;
 mod connections;
@@ -9,10 +10,13 @@ mod cut_off;
 mod dead_letters;
 mod external;
 mod failover;
+mod namespaces;
 mod offsets;
+mod pop;
 mod producers;
 mod same_rules;
 mod strangers;
+mod tools;
 
 use std::net::SocketAddr;
 

@@ -19,6 +19,7 @@ async fn a_send_creates_its_topic_with_the_queues_of_the_default_route() {
     for unknown in ["t", "SCHEDULE_TOPIC_XXXX", "%DLQ%g"] {
         assert_eq!(client.call(route(unknown)).await.code, TOPIC_NOT_EXIST);
     }
+    client.ok(heartbeat("c")).await;
     for known in ["TBW102", "dev", "dev_REPLY_TOPIC", "%RETRY%g", "%DLQ%g", "RMQ_SYS_TRACE_TOPIC"] {
         client.ok(route(known)).await;
     }
