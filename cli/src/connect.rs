@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use mainstay_client::{Client, Credentials};
 use mainstay_proto::control::admin_client::AdminClient;
-use mainstay_proto::dialer::{Dialer, Fallback};
+use mainstay_proto::dialer::{DEFAULT_CLIENT_PORT, DEV_INTERNAL_PORT, Dialer, Fallback};
 use mainstay_proto::tls::{CertificateFiles, CurrentCertificate, PeerCertificate};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -27,7 +27,8 @@ pub(crate) struct Target {
     /// Client address of a broker.
     #[arg(long, global = true, env = "MAINSTAY_ENDPOINT", default_value = "127.0.0.1:8081")]
     endpoint: String,
-    /// Internal address of a broker, for everything but messages. By default, the port after that of --endpoint.
+    /// Internal address of a broker, for everything but messages. By default, that of `mainstay-broker dev`
+    /// (18082), or else the port after that of --endpoint.
     #[arg(long, global = true, env = "MAINSTAY_ADMIN_ENDPOINT")]
     admin_endpoint: Option<String>,
     /// Folder with tls.crt, tls.key and ca.crt for the internal port. `mainstay-broker dev` needs none.
@@ -90,6 +91,11 @@ impl Target {
             self.secret_file.as_ref().map(read).transpose()?.or_else(|| self.discovered.token.clone());
         let header = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let bearer = Bearer(header.context("--secret-file is not printable text")?);
+        if let Some(address) = self.dev_address()
+            && let Ok(channel) = connect("", &address, CurrentCertificate::default()).await
+        {
+            return Ok(AdminClient::with_interceptor(channel, bearer));
+        }
         let (name, address) = self.admin_address()?;
         let channel = connect(name, &address, self.certificate()?).await?;
         Ok(AdminClient::with_interceptor(channel, bearer))
@@ -103,6 +109,13 @@ impl Target {
         };
         let certificate = files.and_then(|files| PeerCertificate::new(files, SystemTime::now()));
         Ok(CurrentCertificate::new(certificate.context(source)?))
+    }
+
+    /// The internal address of a `dev` broker with default ports, unless the options show that another broker is meant.
+    fn dev_address(&self) -> Option<String> {
+        let (host, port) = self.endpoint.rsplit_once(':')?;
+        let is_other = self.admin_endpoint.is_some() || self.tls_dir.is_some() || self.secret_file.is_some();
+        (!is_other && port.parse() == Ok(DEFAULT_CLIENT_PORT)).then(|| format!("{host}:{DEV_INTERNAL_PORT}"))
     }
 
     /// The address, and how error messages call it.
@@ -158,7 +171,8 @@ pub(crate) fn rpc_error(status: &Status) -> anyhow::Error {
 
 /// `is_broken`: the error is from the connection, and not from a broker.
 fn describe(status: &Status, is_broken: bool) -> anyhow::Error {
-    const PORTS: &str = "--endpoint takes the client port (8081), --admin-endpoint the internal port (8082)";
+    const PORTS: &str =
+        "--endpoint takes the client port (8081), --admin-endpoint the internal port (8082; 18082 for `dev`)";
     let (text, code) = (status.message(), status.code());
     if code == tonic::Code::Unimplemented {
         anyhow!("this port does not know the call: {PORTS}. Or the broker is older than this program")

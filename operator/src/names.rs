@@ -45,6 +45,9 @@ pub const CLIENT_PORT: u16 = 8081;
 pub const LANE_PORTS: [u16; 3] = [8101, 8102, 8103];
 /// The port for clients of the classic remoting protocol.
 pub const CLASSIC_PORT: u16 = 9876;
+/// Some classic clients subtract this from the port in a route. RocketMQ calls that the VIP channel.
+pub const VIP_DISTANCE: u16 = 2;
+pub const VIP_PORT: u16 = CLASSIC_PORT - VIP_DISTANCE;
 /// The port for clients outside of Kubernetes, of both protocols.
 pub const EXTERNAL_PORT: u16 = 8091;
 pub const INTERNAL_PORT: u16 = 8082;

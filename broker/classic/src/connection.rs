@@ -26,9 +26,9 @@ use tracing::debug;
 use crate::exchange::{ConnectionEnds, Failure, Request, Response, reject};
 use crate::frames::{BUFFER_BYTES, Incoming, REQUEST_OVERHEAD, SocketReader};
 use crate::session::{Outgoing, Session};
-use crate::{ClassicApi, dispatch, frames, members, relay, send};
+use crate::{ClassicApi, dispatch, frames, members, relay, send, store_host};
 
-/// Unanswered requests of one connection, without held pulls. Further ones stay in the socket.
+/// Unanswered requests of one connection, without held pulls and sends under a quota. Further ones stay in the socket.
 const MAX_IN_FLIGHT: usize = 256;
 
 /// The time in which a client has to read `bytes`.
@@ -125,7 +125,12 @@ async fn run_request(
     if frame.kind == FrameKind::Response {
         return session.answered(frame);
     }
+    // Slowed sends must not keep acknowledgements in the socket. But nothing else slows a one-way sender.
+    if dispatch::is_send(frame.code) && frame.kind == FrameKind::Request && send::may_be_slowed(api, &frame) {
+        admission._slot = None;
+    }
     let mut request = Request {
+        store_host: store_host::of(api, session),
         connection: Some(session.connection.clone()),
         account: Some(Arc::clone(account)),
         ..Request::new(frame, session.ends, None)
@@ -145,8 +150,10 @@ async fn run_request(
         Err(reject(response::SYSTEM_BUSY, "the broker's memory for held pulls is used up"))
     };
     let Response { frame, mut memory } = handled.unwrap_or_else(Failure::response);
+    let mut pause = None;
     if frame.code != response::SUCCESS && dispatch::is_send(request.code) {
         send::count_failed_send(api, &request, frame.code);
+        pause = send::rejection_pause(api, &request, frame.code);
     }
     if !frame.remark.is_empty() {
         debug!(client = %session.ends.client, request = request.code, code = frame.code, frame.remark, "classic request refused");
@@ -157,10 +164,13 @@ async fn run_request(
     if memory.is_none() && frame.body.len() > REQUEST_OVERHEAD {
         memory = Some(relay::reserve_answer(api, frame.body.len(), &request).boxed().await);
     }
-    session.send(Outgoing {
-        response: Response { frame: frame.answering(&request), memory },
-        _admission: admission,
-    });
+    let response = Response { frame: frame.answering(&request), memory };
+    if let Some(pause) = pause {
+        drop(request);
+        admission._memory = Held::default();
+        closing.run_until_cancelled(pause.wait()).boxed().await;
+    }
+    session.send(Outgoing { response, _admission: admission });
 }
 
 /// Ends when `done` is cancelled and everything is written.

@@ -37,6 +37,8 @@ impl ConnectionEnds {
 pub(crate) struct Request {
     pub(crate) frame: Frame,
     pub(crate) ends: ConnectionEnds,
+    /// The address of this broker group, as the client knows it.
+    pub(crate) store_host: SocketAddr,
     /// The authenticated user. `None` without access control.
     pub(crate) user: Option<UserName>,
     pub(crate) received: Instant,
@@ -56,12 +58,24 @@ impl Deref for Request {
 
 impl Request {
     pub(crate) fn new(frame: Frame, ends: ConnectionEnds, user: Option<UserName>) -> Self {
-        Self { frame, ends, user, received: Instant::now(), connection: None, account: None }
+        Self {
+            frame,
+            ends,
+            store_host: ends.broker,
+            user,
+            received: Instant::now(),
+            connection: None,
+            account: None,
+        }
+    }
+
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        self.user.as_ref().map(UserName::as_str)
     }
 
     /// How messages are loaded for this request.
     pub(crate) fn reading(&self, codecs: Codecs) -> LoadOptions<'_> {
-        LoadOptions { connection: self.connection.as_ref(), codecs, until: self.deadline() }
+        LoadOptions { connection: self.connection.as_ref(), user: self.user_name(), codecs, until: self.deadline() }
     }
 
     /// When the request stops waiting or searching for messages.
@@ -70,8 +84,12 @@ impl Request {
         self.received
             + MAX_HOLD.min(match self.code {
                 request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => millis("suspendTimeoutMillis"),
-                request::POP_MESSAGE => millis("pollTime"),
+                request::POP_MESSAGE | request::NOTIFICATION => millis("pollTime"),
                 request::QUERY_MESSAGE => 2 * TIMEOUT,
+                // `mqadmin` waits 5 s.
+                request::UPDATE_AND_CREATE_TOPIC_LIST | request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => {
+                    Duration::from_secs(2)
+                }
                 _ => Duration::ZERO,
             })
     }
@@ -157,7 +175,9 @@ impl From<Error> for Failure {
             }
             Reason::Unauthorized | Reason::Forbidden => response::NO_PERMISSION,
             Reason::NoQuorum | Reason::Overloaded => response::SERVICE_NOT_AVAILABLE,
-            Reason::NoMemoryForMessages => response::SYSTEM_BUSY,
+            Reason::NoMemoryForMessages | Reason::OverQuota => response::SYSTEM_BUSY,
+            // After any other code, Java consumers pause for 3 s.
+            Reason::OverReadQuota => response::FLOW_CONTROL,
             Reason::InvalidReceiptHandle => response::NO_MESSAGE,
             Reason::InvalidOffset
             | Reason::InvalidRecallHandle

@@ -21,6 +21,8 @@ use crate::{ClassicApi, access};
 
 pub(crate) const UNIQUE_KEY: &str = "UNIQ_KEY";
 pub(crate) const PRODUCER_GROUP: &str = "PGROUP";
+/// Every Java client has this producer group, even a tool.
+pub(crate) const INNER_PRODUCER_GROUP: &str = "CLIENT_INNER_PRODUCER";
 const TAGS: &str = "TAGS";
 const KEYS: &str = "KEYS";
 const TRACE_CONTEXT: &str = "TRACE_CONTEXT";
@@ -235,10 +237,10 @@ impl MessageWriter<'_> {
     }
 }
 
-pub(crate) fn message_writer(api: &ClassicApi, ends: ConnectionEnds) -> MessageWriter<'_> {
+pub(crate) fn message_writer(api: &ClassicApi, store_host: SocketAddr) -> MessageWriter<'_> {
     MessageWriter {
         cluster: &api.service.config.cluster,
-        store_host: ends.broker,
+        store_host,
         properties: String::new(),
         body: Vec::new(),
     }

@@ -53,7 +53,7 @@ pub(crate) async fn reply(api: &ClassicApi, request: &Request) -> Handled {
         .with("defaultTopicQueueNums", 4)
         .with(long.reconsume_times, 0)
         .with("bornHost", request.ends.client)
-        .with("storeHost", request.ends.broker)
+        .with("storeHost", request.store_host)
         .with("storeTimestamp", wall_clock().0)
         .with_body(request.body.clone());
     let copied = |names: &SendFields| {

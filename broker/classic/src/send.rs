@@ -9,15 +9,17 @@ use mainstay_messaging::classic::{MAX_CLIENT_BYTES, log_offset};
 use mainstay_messaging::{
     Command, Encoding, MessageKind, Publish, PublishTarget, Recall, Resource, TopicName, UserAction,
 };
+use mainstay_node::metrics::Volume;
 use mainstay_record::Timestamp;
 use mainstay_remoting::message::{
     OffsetId, SentMessage, decode_batch, id_in_recall_handle, property, recall_handle,
 };
-use mainstay_remoting::{Frame, request, response};
-use mainstay_service::{MessageLimits, QueueChoice, Receipts};
+use mainstay_remoting::{Frame, request, response, signature};
+use mainstay_service::{MessageLimits, QueueChoice, Receipts, RejectionPause};
 
 use crate::dispatch::REPUBLISH;
 use crate::exchange::{ConnectionEnds, Failure, Handled, Request, ok, reject};
+use crate::frames::REQUEST_OVERHEAD;
 use crate::message::{Envelope, PRODUCER_GROUP, REGION, UNIQUE_KEY, decoded_bytes, illegal};
 use crate::reply::REPLY_TO_CLIENT;
 use crate::send_back::OwnRetries;
@@ -121,6 +123,12 @@ pub(crate) async fn send(api: &ClassicApi, request: &Request) -> Handled {
     let limits =
         if topic.name.is_derived() { &MessageLimits::CLASSIC_RETRY } else { &MessageLimits::CLASSIC };
     let sent = sent_messages(request)?;
+    let measure = || {
+        let bytes = sent.iter().map(|sent| sent.body.len() as u64).sum();
+        let memory = REQUEST_OVERHEAD + sent_properties(request).len() + request.body.len() + size_of_val(&*sent);
+        (Volume { messages: sent.len() as u64, bytes }, memory)
+    };
+    api.service.quotas.admit_send(request.user_name(), &topic.name, measure, request.deadline()).await?;
     let mut pending = publisher.begin(&topic, sent.len(), QueueChoice::ByClient, limits)?;
     let envelope = Envelope {
         topic: &topic,
@@ -161,8 +169,23 @@ pub(crate) fn count_failed_send(api: &ClassicApi, request: &Request, code: i32) 
         response::INVALID_PARAMETER => "INVALID_PARAMETER",
         _ => "SYSTEM_ERROR",
     };
-    let topic = request.fields.get(SendFields::of(request).topic).unwrap_or_default();
-    api.service.publisher.count_failure(topic, name);
+    api.service.publisher.count_failure(named_topic(request), name);
+}
+
+fn named_topic(frame: &Frame) -> &str {
+    frame.fields.get(SendFields::of(frame).topic).unwrap_or_default()
+}
+
+/// Whether a quota applies to a send, according to its own claims.
+pub(crate) fn may_be_slowed(api: &ClassicApi, frame: &Frame) -> bool {
+    api.service.quotas.limits_sends(frame.fields.get(signature::ACCESS_KEY), named_topic(frame))
+}
+
+/// The pause before the client gets `code`, if a quota has rejected its send.
+pub(crate) fn rejection_pause(api: &ClassicApi, request: &Request, code: i32) -> Option<RejectionPause> {
+    let (sizes, times) = ((request.body.len(), 0), (request.received, request.deadline()));
+    (code == response::SYSTEM_BUSY)
+        .then(|| api.service.quotas.pause_rejection(request.user_name(), named_topic(request), sizes, times))?
 }
 
 fn send_response(
@@ -176,7 +199,7 @@ fn send_response(
     let offset = if let PublishTarget::Queue { offset, .. } = target { offset.0 } else { 0 };
     let ids = std::fmt::from_fn(|f| {
         for (number, record) in receipts.iter().flatten().filter_map(|receipt| receipt.record).enumerate() {
-            let id = OffsetId { store_host: request.ends.broker, log_offset: log_offset(record) };
+            let id = OffsetId { store_host: request.store_host, log_offset: log_offset(record) };
             write!(f, "{}{id}", if number == 0 { "" } else { "," })?;
         }
         Ok(())

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use crate::ClassicApi;
 use crate::connection::Admission;
 use crate::exchange::{ConnectionEnds, Failure, Request, Response, reject};
+use crate::namespace::Namespace;
 use crate::offsets::CommitOrder;
 
 /// Requests that wait to be written to one client.
@@ -36,6 +37,8 @@ pub(crate) struct ClientIdentity {
     pub(crate) client: String,
     /// The client as administrators see it.
     pub(crate) description: String,
+    /// The client knows its groups and topics without this prefix.
+    pub(crate) namespace: Option<Namespace>,
     /// Each group with its user. One process may have several.
     pub(crate) consumer_groups: BTreeMap<String, Option<UserName>>,
     pub(crate) producer_groups: BTreeMap<String, Option<UserName>>,
@@ -88,6 +91,10 @@ impl Session {
     /// client does not read.
     pub(crate) fn call(&self, mut frame: Frame, memory: Reservation) -> Option<oneshot::Receiver<Frame>> {
         let slot = Arc::clone(&self.unsent).try_acquire_owned().ok()?;
+        let namespace = self.identity.lock().namespace.clone();
+        if let Some(namespace) = namespace {
+            namespace.strip_call(&mut frame);
+        }
         let (reply, answer) = oneshot::channel();
         frame.opaque = self.next_opaque.fetch_add(1, Ordering::Relaxed);
         if frame.kind == FrameKind::Request {
@@ -132,6 +139,7 @@ pub(crate) fn identify(
 ) -> Result<(), Failure> {
     let mut identity = session.identity.lock().clone();
     change(&mut identity);
+    identity.namespace = Namespace::of(request)?;
     identity.description = describe(request, &identity.client).to_string();
     let groups = identity.consumer_groups.keys().chain(identity.producer_groups.keys());
     let bytes = 2 * identity.description.len() + groups.map(|name| 64 + name.len()).sum::<usize>();

@@ -53,7 +53,7 @@ pub(crate) async fn end_transaction(api: &ClassicApi, request: &Request) -> Hand
 async fn check(api: &ClassicApi, half: StoredMessage) -> bool {
     let StoredMessage { mut publish, first, stored_at } = half;
     Codecs::CLASSIC.adapt(&mut publish);
-    let mut writer = message::message_writer(api, ConnectionEnds::NONE);
+    let mut writer = message::message_writer(api, ConnectionEnds::NONE.broker);
     writer.push(&publish, None, QueuedMessage { offset: QueueOffset(0), record: first, stored_at });
     let check = Frame::one_way(request::CHECK_TRANSACTION_STATE)
         .with("tranStateTableOffset", 0)

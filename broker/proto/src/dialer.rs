@@ -15,6 +15,12 @@ use tonic::transport::Uri;
 
 use crate::tls::CurrentCertificate;
 
+/// The default client port of all brokers.
+pub const DEFAULT_CLIENT_PORT: u16 = 8081;
+/// The internal port of a `dev` broker on [`DEFAULT_CLIENT_PORT`]. Other brokers use 8082, which rocketmq-dashboard
+/// takes on the machine where it runs.
+pub const DEV_INTERNAL_PORT: u16 = 18082;
+
 /// A connector for tonic's channels.
 #[derive(Debug, Clone)]
 pub struct Dialer {

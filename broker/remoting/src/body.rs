@@ -1,5 +1,9 @@
 //! The JSON bodies of requests. Unknown keys are ignored, and missing ones are empty: the clients differ in both.
 
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -110,8 +114,110 @@ pub struct SetRequestMode {
 pub struct GroupConfig {
     pub group_name: String,
     pub consume_enable: Option<bool>,
-    pub consume_message_orderly: bool,
+    pub consume_broadcast_enable: Option<bool>,
+    pub consume_from_min_enable: bool,
+    pub consume_message_orderly: Option<bool>,
     pub retry_max_times: Option<u32>,
+    pub retry_queue_nums: Option<u32>,
+    pub group_retry_policy: Option<GroupRetryPolicy>,
+    pub notify_consumer_ids_changed_enable: Option<bool>,
+    pub broker_id: u64,
+    pub which_broker_when_consume_slowly: u64,
+    pub group_sys_flag: i32,
+    pub attributes: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GroupRetryPolicy {
+    #[serde(rename = "type")]
+    pub kind: RetryPolicyType,
+    pub customized_retry_policy: Option<CustomizedDelays>,
+    pub exponential_retry_policy: Option<ExponentialDelays>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum RetryPolicyType {
+    #[default]
+    Customized,
+    Exponential,
+}
+
+/// In milliseconds.
+#[derive(Debug, Deserialize)]
+pub struct CustomizedDelays {
+    pub next: Vec<u64>,
+}
+
+/// In milliseconds.
+#[derive(Debug, Deserialize)]
+pub struct ExponentialDelays {
+    pub initial: u64,
+    pub max: u64,
+    pub multiplier: u32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupConfigList {
+    pub group_config_list: Vec<GroupConfig>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TopicConfig {
+    pub topic_name: String,
+    pub read_queue_nums: u32,
+    pub write_queue_nums: u32,
+    pub perm: u8,
+    pub topic_sys_flag: i32,
+    pub order: bool,
+    pub attributes: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TopicConfigList {
+    pub topic_config_list: Vec<TopicConfig>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct BatchAck {
+    pub acks: Vec<QueueAck>,
+}
+
+/// Messages that one POP has delivered from one queue.
+#[derive(Debug, Deserialize)]
+pub struct QueueAck {
+    #[serde(rename = "c", alias = "consumerGroup")]
+    pub consumer_group: String,
+    #[serde(rename = "t", alias = "topic")]
+    pub topic: String,
+    #[serde(rename = "q", alias = "queueId")]
+    pub queue_id: u32,
+    #[serde(rename = "pt", alias = "popTime")]
+    pub pop_time: u64,
+    #[serde(rename = "so", alias = "startOffset")]
+    start_offset: u64,
+    /// Java's `BitSet` in base64. Bit 0 stands for `start_offset`.
+    #[serde(rename = "b", alias = "bitSet")]
+    bits: String,
+}
+
+impl QueueAck {
+    /// The offsets of the acknowledged messages, ascending.
+    ///
+    /// # Errors
+    /// When the bits are not base64.
+    pub fn offsets(&self) -> Result<impl Iterator<Item = u64> + use<>, WireError> {
+        let bytes = STANDARD.decode(&self.bits).map_err(|_| WireError::Invalid("bitSet"))?;
+        let of_byte = |(at, byte): (u64, u8)| {
+            (0..8).filter(move |bit| byte >> bit & 1 == 1).map(move |bit| 8 * at + bit)
+        };
+        let start = self.start_offset;
+        Ok((0..).zip(bytes).flat_map(of_byte).map(move |distance| start.saturating_add(distance)))
+    }
 }
 
 /// The C++ client sends the numbers of enum values, and its version as a string.

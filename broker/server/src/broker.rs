@@ -18,6 +18,7 @@ use mainstay_node::port_limits::PortLimits;
 use mainstay_replica::{DRAIN_TIMEOUT, STEP_DOWN_TIMEOUT};
 use mainstay_service::{LeaderRouter, Service, sync_metadata};
 use mainstay_storage::{FileSystem, RealFileSystem};
+use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -84,6 +85,10 @@ impl Ports {
             client.external = Some(bind("listen.external", address).await?);
         }
         let http = bind("listen.http", config.listen.http).await?;
+        // The VIP port comes last, so that it never takes a configured port.
+        if let Some(classic) = config.listen.classic {
+            client.vip = bind_vip(classic).await;
+        }
         Ok(Self { client, internal, http, limits: PortLimits::new(config.limits.ports) })
     }
 
@@ -102,6 +107,21 @@ impl Ports {
 
 pub(crate) async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, BrokerError> {
     TcpListener::bind(address).await.map_err(|error| BrokerError::Bind { key, address, error })
+}
+
+/// Binds the port two below the classic one, which RocketMQ calls the VIP channel. Nobody has configured that port, so
+/// the broker also starts without it. A classic port that the system chooses has none: its neighbour may be anybody's.
+async fn bind_vip(classic: SocketAddr) -> Option<TcpListener> {
+    let port = classic.port().checked_sub(2).filter(|port| *port > 0)?;
+    let address = SocketAddr::new(classic.ip(), port);
+    let warn = |error: &io::Error| {
+        tracing::warn!(
+            %address, %error,
+            "cannot listen on the VIP port: rocketmq-dashboard and Java clients up to 4.4 need \
+             -Dcom.rocketmq.sendMessageWithVIPChannel=false"
+        );
+    };
+    TcpListener::bind(address).await.inspect_err(warn).ok()
 }
 
 fn host_of(address: &str) -> &str {
@@ -131,10 +151,12 @@ impl Broker {
 
     /// Like [`Self::start`], on another file system.
     pub async fn start_on(
-        config: Config,
+        mut config: Config,
         ports: Ports,
         fs: Arc<dyn FileSystem>,
     ) -> Result<Self, BrokerError> {
+        // Routes name the classic port, which the system may have chosen.
+        config.listen.classic = ports.client.classic.as_ref().and_then(|port| port.local_addr().ok());
         let config = Arc::new(config);
         let mut registry = registry();
         let metrics = Arc::new(GroupMetrics::register(&mut registry));
@@ -148,17 +170,7 @@ impl Broker {
         };
         broker_metrics.register(&mut registry);
         let cluster = Cluster::new(Arc::clone(&config), replica.addresses.watch(), replica.handle.clone());
-        let health = Health {
-            group: replica.handle.clone(),
-            metrics,
-            outbox: replica.outbox.clone(),
-            directory: Arc::clone(&replica.directory),
-            registry: Arc::new(registry),
-            stopping: Arc::default(),
-            last_followed: Arc::default(),
-            fatal: replica.read_handle.fatal.clone(),
-        };
-        Ok(Self::spawn(config, ports, replica, cluster, budget, health))
+        Ok(Self::spawn(config, ports, replica, cluster, budget, metrics, registry))
     }
 
     fn spawn(
@@ -167,7 +179,8 @@ impl Broker {
         replica: RunningReplica,
         cluster: Cluster,
         budget: Budget,
-        health: Health,
+        metrics: Arc<GroupMetrics>,
+        mut registry: Registry,
     ) -> Self {
         let (stop_clients, stop_rest) = (CancellationToken::new(), CancellationToken::new());
         let group = replica.handle.clone();
@@ -180,6 +193,17 @@ impl Broker {
             Arc::clone(&replica.fs),
             stop,
         );
+        registry.register_collector(Box::new(service.quotas.clone()));
+        let health = Health {
+            group: replica.handle.clone(),
+            metrics,
+            outbox: replica.outbox.clone(),
+            directory: Arc::clone(&replica.directory),
+            registry: Arc::new(registry),
+            stopping: Arc::default(),
+            last_followed: Arc::default(),
+            fatal: replica.read_handle.fatal.clone(),
+        };
         let (grpc, classic) = (GrpcApi::start(Arc::clone(&service)), ClassicApi::start(Arc::clone(&service)));
         let front_ends = Arc::new(FrontEnds { grpc: Arc::clone(&grpc), classic: classic.clone() });
         let admin = AdminService::new(Arc::clone(&service), group.clone(), front_ends.clone());

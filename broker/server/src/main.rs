@@ -29,6 +29,8 @@ use mainstay_node::config::Config;
 use mainstay_node::config::Listen;
 use mainstay_node::config::MEMBER_VARIABLE;
 use mainstay_node::config::default_classic_listen;
+use mainstay_proto::dialer::DEFAULT_CLIENT_PORT;
+use mainstay_proto::dialer::DEV_INTERNAL_PORT;
 use mainstay_record::GroupId;
 use rustix::process::Resource;
 use rustix::process::Rlimit;
@@ -116,13 +118,15 @@ struct Dev {
     /// Data directory. Created if it does not exist.
     #[arg(long, value_name = "DIR", default_value = "mainstay-data")]
     data: PathBuf,
-    /// Address for clients. By default, administration uses the next port, and probes and metrics the previous one.
+    /// Address for clients. By default, probes and metrics use the previous port.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081")]
     listen: SocketAddr,
-    /// Address for classic clients. By default port 9876, or a free one if `--listen` has another port than 8081.
+    /// Address for classic clients. By default port 9876, or a free one if `--listen` has another port than 8081. Unless
+    /// it is a free one, the broker also listens two ports below, for clients that use the VIP channel.
     #[arg(long, value_name = "ADDRESS")]
     classic: Option<SocketAddr>,
-    /// Address for administration. It needs no password, so it should not be reachable from other machines.
+    /// Address for administration. It needs no password, so it should not be reachable from other machines. By default
+    /// port 18082, or the port after that of `--listen` if that is not 8081.
     #[arg(long, value_name = "ADDRESS")]
     internal: Option<SocketAddr>,
     /// Address for probes and metrics.
@@ -135,6 +139,24 @@ struct Dev {
     /// File with the secret key of user `admin`. By default, each start generates a new key.
     #[arg(long, value_name = "FILE", requires = "auth")]
     admin_secret_file: Option<PathBuf>,
+}
+
+impl Dev {
+    fn addresses(&self) -> Listen {
+        let on_port = |port: Option<u16>| SocketAddr::new(self.listen.ip(), port.unwrap_or(0));
+        let internal = match self.listen.port() {
+            0 => None,
+            DEFAULT_CLIENT_PORT => Some(DEV_INTERNAL_PORT),
+            port => port.checked_add(1),
+        };
+        Listen {
+            client: self.listen,
+            classic: self.classic.or(default_classic_listen(self.listen)).or(Some(on_port(None))),
+            external: None,
+            internal: self.internal.unwrap_or_else(|| on_port(internal)),
+            http: self.http.unwrap_or_else(|| on_port(self.listen.port().checked_sub(1))),
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -245,16 +267,7 @@ async fn run(config: Config, fence: Fence) -> anyhow::Result<ExitReason> {
 
 async fn run_dev(dev: Dev) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
-    let on_port = |port: Option<u16>| SocketAddr::new(dev.listen.ip(), port.unwrap_or(0));
-    let port = dev.listen.port();
-    let listen = Listen {
-        client: dev.listen,
-        classic: dev.classic.or(default_classic_listen(dev.listen)).or(Some(on_port(None))),
-        external: None,
-        internal: dev.internal.unwrap_or_else(|| on_port(port.checked_add(1).filter(|_| port != 0))),
-        http: dev.http.unwrap_or_else(|| on_port(port.checked_sub(1))),
-    };
-    let mut config = Config::single(dev.data.clone(), listen);
+    let mut config = Config::single(dev.data.clone(), dev.addresses());
     config.storage.retention.time = Some(Duration::from_secs(DEV_HOURS * 3600));
     let generated =
         if dev.auth { require_credentials(&mut config, dev.admin_secret_file.as_deref())? } else { None };
@@ -374,6 +387,17 @@ impl Signals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dev_broker_leaves_port_8082_to_the_dashboard() {
+        let internal_port = |arguments: &[&str]| {
+            let cli = BrokerCli::parse_from([&["mainstay-broker", "dev"], arguments].concat());
+            let BrokerCommand::Dev(dev) = cli.command else { panic!("{cli:?}") };
+            dev.addresses().internal.port()
+        };
+        assert_eq!(internal_port(&[]), 18082);
+        assert_eq!(internal_port(&["--listen", "127.0.0.1:7081"]), 7082);
+    }
 
     #[test]
     fn the_reason_is_written_only_into_an_existing_file() {

@@ -18,6 +18,7 @@ mod lookup;
 mod progress;
 mod publish;
 mod quarantine;
+mod quota;
 mod statistics;
 mod store;
 mod topology;
@@ -64,6 +65,7 @@ pub use self::publish::limits::{FieldSizes, MAX_BODY_BYTES, MAX_PROPERTY_BYTES, 
 pub use self::publish::pending::{PendingSend, QueueChoice, Receipt, Receipts};
 pub use self::publish::{GroupChoice, MESSAGE_GROUP, Publisher};
 pub use self::quarantine::{Quarantine, QuarantineContents, QuarantinedPublish};
+pub use self::quota::{Quotas, RejectionPause};
 pub use self::statistics::{Statistics, StorageFigures, Throughput, Totals, Window};
 pub use self::topology::{Topology, broker_name, seen_from};
 pub use self::transactions::Transactions;
@@ -81,6 +83,7 @@ pub struct Service {
     pub topology: Topology,
     pub router: LeaderRouter,
     pub access: Access,
+    pub quotas: Quotas,
     pub catalog: Catalog,
     pub definitions: Definitions,
     pub updates: Updates,
@@ -118,6 +121,8 @@ impl Service {
             Definitions::new(Arc::clone(&config), store.clone(), router.clone(), broker_groups.clone());
         let catalog = Catalog::new(Arc::clone(&config), store.clone(), router.clone(), definitions.clone());
         let members = Members::new(store.clone());
+        let quotas =
+            Quotas::new(replica.clone(), topology.clone(), config.initial_groups(), &budget, stop.clone());
         Arc::new(Self {
             access: Access::start(config.auth.as_ref(), replica.clone(), cluster.clone(), &stop),
             publisher: Publisher::new(Arc::clone(&config), store.clone(), catalog.clone()),
@@ -129,9 +134,9 @@ impl Service {
             ),
             transactions: Transactions::new(store.clone()),
             filters: Filters::default(),
-            deliveries: Deliveries::new(store.clone(), topology.clone()),
-            loader: Loader::new(replica.clone(), budget.answers.clone()),
-            offsets: Offsets::new(store.clone(), members.clone()),
+            deliveries: Deliveries::new(store.clone(), topology.clone(), quotas.clone()),
+            loader: Loader::new(replica.clone(), budget.answers.clone(), quotas.clone()),
+            offsets: Offsets::new(store.clone(), members.clone(), quotas.clone()),
             resets: Resets::new(store.clone()),
             progress: ProgressReports::new(store.clone(), topology.clone()),
             statistics: Statistics::start(store.clone(), config.data.clone(), &stop),
@@ -144,6 +149,7 @@ impl Service {
             stop,
             topology,
             router,
+            quotas,
             catalog,
             definitions,
             broker_groups,

@@ -28,15 +28,23 @@ impl Ports {
     /// clients could take a port while its broker is down. The sockets do not listen, so the broker can.
     pub(crate) fn reserve() -> Result<(Self, Vec<TcpSocket>)> {
         let mut sockets = Vec::new();
-        let mut port = || {
+        let mut reserve = |wanted: u16| {
             let socket = TcpSocket::new_v4()?;
+            socket.bind((Ipv4Addr::LOCALHOST, wanted).into())?;
+            // Set before the bind, this would allow a port that somebody else has reserved.
             socket.set_reuseaddr(true)?;
-            socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
             let port = socket.local_addr()?.port();
             sockets.push(socket);
             anyhow::Ok(port)
         };
-        let ports = Self { client: port()?, classic: port()?, internal: port()?, http: port()? };
+        // A broker also listens on its VIP port, two below the classic one.
+        let classic = loop {
+            let classic = reserve(0)?;
+            if reserve(classic - 2).is_ok() {
+                break classic;
+            }
+        };
+        let ports = Self { client: reserve(0)?, classic, internal: reserve(0)?, http: reserve(0)? };
         Ok((ports, sockets))
     }
 }

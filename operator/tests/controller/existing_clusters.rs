@@ -262,7 +262,7 @@ fn a_lane_leaves_a_broker_out_only_while_it_has_another() {
         cluster.continue_with(&[group]);
         let of_service = |service: Object| {
             let ports = service.body["spec"]["ports"].as_array().cloned().unwrap_or_default();
-            assert_eq!(ports.len(), 5, "routes that clients have kept stay valid");
+            assert_eq!(ports.len(), 6, "routes that clients have kept stay valid");
             let closed = ports.iter().find(|port| port["targetPort"] == "closed");
             closed.and_then(|port| port["port"].as_u64()).unwrap_or(0)
         };

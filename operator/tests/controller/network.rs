@@ -89,6 +89,22 @@ async fn brokers_learn_the_addresses_of_load_balancers_without_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_vip_port_leads_to_a_port_that_older_brokers_have() {
+    let api = FakeApi::new();
+    api.put(CLUSTER, cluster(json!({ "external": { "type": "LoadBalancer", "port": 9000 } })));
+    let running = Running::start(&api, 1);
+    for (service, port, target) in [("classic", 9874, json!(9876)), ("external", 8998, json!("external"))] {
+        let path = format!("/api/v1/namespaces/default/services/orders-0-{service}");
+        let ports = eventually(&path, || api.get(&path)).await["spec"]["ports"].take();
+        let vip = json!({ "name": "vip", "port": port, "targetPort": target, "protocol": "TCP" });
+        assert!(ports.as_array().expect("a list").contains(&vip), "{ports}");
+    }
+    let policy = eventually("the policy", || api.get(POLICY)).await;
+    assert_eq!(policy["spec"]["ingress"][1]["ports"][2]["port"], 9874);
+    running.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn hosts_that_cannot_work_are_refused() {
     for (external, problem) in [
         (json!({ "type": "NodePort" }), "is needed"),

@@ -16,7 +16,7 @@ use mainstay_replica::StoredMessage;
 use mainstay_service::{Codecs, wall_clock};
 
 use crate::exchange::{Failure, Handled, Request, Response, ok, reject};
-use crate::message::UNIQUE_KEY;
+use crate::message::{INNER_PRODUCER_GROUP, UNIQUE_KEY};
 use crate::session::Session;
 use crate::{ClassicApi, access, message, names, relay};
 
@@ -27,8 +27,6 @@ const STEP: u64 = 64;
 /// A search that has found something ends this much earlier. Some tools take the first response of any broker group,
 /// which must not be the notice of another group.
 const FOUND_LEAD: Duration = Duration::from_secs(1);
-/// Every Java client has this producer group, even a tool.
-const INNER_PRODUCER_GROUP: &str = "CLIENT_INNER_PRODUCER";
 /// Not a valid name or id, so that no tool can send the notice on.
 const INCOMPLETE: &str = "SEARCH INCOMPLETE (not a message)";
 
@@ -46,7 +44,7 @@ pub(super) async fn message_at(api: &ClassicApi, request: &Request, log_offset: 
     if offset.is_none() {
         access::require_admin(api, request)?;
     }
-    let mut writer = message::message_writer(api, request.ends);
+    let mut writer = message::message_writer(api, request.store_host);
     writer.push(
         &publish,
         offset.and(Some(&queue)),
@@ -74,7 +72,7 @@ pub(crate) async fn query_messages(api: &ClassicApi, request: &Request) -> Handl
     let key = request.fields.text("key")?;
     let mut wanted = request.fields.required::<usize>("maxNum")?.clamp(1, MAX_FOUND);
     let (mut unread, mut writer) =
-        (searched_offsets(api, request).await?, message::message_writer(api, request.ends));
+        (searched_offsets(api, request).await?, message::message_writer(api, request.store_host));
     while wanted > 0
         && writer.body.len() < MAX_FOUND_BYTES
         && Instant::now() + FOUND_LEAD * u32::from(!writer.body.is_empty()) < request.hold_end()
@@ -151,9 +149,9 @@ fn notice(request: &Request, why: &str) -> Handled {
         log_offset: u64::MAX,
         sys_flag: 0,
         born_at: wall_clock().0,
-        born_host: request.ends.broker,
+        born_host: request.store_host,
         stored_at: wall_clock().0,
-        store_host: request.ends.broker,
+        store_host: request.store_host,
         reconsume_times: 0,
         body: text.as_bytes(),
         topic,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use mainstay_proto::dialer::DEFAULT_CLIENT_PORT;
 use mainstay_record::GroupId;
 
 use super::ConfigError;
@@ -13,12 +14,11 @@ use super::file;
 /// The environment variable with the address of groups that have no `classic_address`.
 pub const CLASSIC_ADDRESS_VARIABLE: &str = "MAINSTAY_CLASSIC_ADDRESS";
 
-const CLIENT_PORT: u16 = 8081;
 const CLASSIC_PORT: u16 = 9876;
 
 /// The default of `listen.classic`. A broker on another client port has none, because it may share its machine.
 pub fn default_classic_listen(client: SocketAddr) -> Option<SocketAddr> {
-    (client.port() == CLIENT_PORT).then(|| SocketAddr::new(client.ip(), CLASSIC_PORT))
+    (client.port() == DEFAULT_CLIENT_PORT).then(|| SocketAddr::new(client.ip(), CLASSIC_PORT))
 }
 
 /// Host and port that routes name for each broker group, as far as they are configured.

@@ -1,4 +1,4 @@
-//! The ports for clients, each with TLS and plaintext. The classic and the external port serve both protocols.
+//! The ports for clients, each with TLS and plaintext. The classic, the VIP and the external port serve both protocols.
 
 mod accept;
 mod certificate;
@@ -32,6 +32,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct ClientPort {
     listener: TcpListener,
     pub(crate) classic: Option<TcpListener>,
+    /// A second way to the classic port.
+    pub(crate) vip: Option<TcpListener>,
     pub(crate) external: Option<TcpListener>,
     certificate: Arc<Certificate>,
 }
@@ -57,7 +59,7 @@ impl ClientPort {
         let certificate = Arc::new(Certificate::load(tls)?);
         let listener =
             TcpListener::bind(address).await.map_err(|error| ListenError::Bind { address, error })?;
-        Ok(Self { listener, classic: None, external: None, certificate })
+        Ok(Self { listener, classic: None, vip: None, external: None, certificate })
     }
 
     /// # Errors
@@ -74,7 +76,7 @@ impl ClientPort {
         classic_api: ClassicApi,
         stop: CancellationToken,
     ) {
-        let Self { listener, classic, external, certificate } = self;
+        let Self { listener, classic, vip, external, certificate } = self;
         tokio::spawn(Arc::clone(&certificate).reload_on_change(stop.clone()));
         let tls = move |stream| certificate.acceptor().accept(stream);
         let connections = |listener: Option<TcpListener>, network| {
@@ -85,8 +87,8 @@ impl ClientPort {
             connection.is_http2 = true;
             connection
         });
-        let others =
-            stream::select(connections(classic, Network::Local), connections(external, Network::External));
+        let local = stream::select(connections(classic, Network::Local), connections(vip, Network::Local));
+        let others = stream::select(local, connections(external, Network::External));
         let mut incoming = pin!(stream::select(grpc, others).take_until(stop.cancelled()));
         let tasks = TaskTracker::new();
         while let Some(connection) = incoming.next().await {

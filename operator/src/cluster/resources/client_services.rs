@@ -67,6 +67,7 @@ pub fn route_name(plan: &Plan, group: u32, cluster_ips: &BTreeSet<String>) -> [O
                 "ports": [
                     { "name": "client", "port": names::CLIENT_PORT, "protocol": "TCP" },
                     { "name": "classic", "port": names::CLASSIC_PORT, "protocol": "TCP" },
+                    { "name": "vip", "port": names::VIP_PORT, "protocol": "TCP" },
                 ],
             }] }),
         ),

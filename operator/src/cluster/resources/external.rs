@@ -75,13 +75,18 @@ pub fn has_port(pod: &Pod) -> bool {
 }
 
 /// The Service of a broker group. It leads to all ready brokers.
+///
+/// Only a load balancer gets the VIP port. The node port two below may be that of another group or another application.
 pub fn service(plan: &Plan, external: &External, group: u32) -> Object {
     let cluster = &plan.identity.name;
     let mut port = json!({ "name": PORT_NAME, "port": names::EXTERNAL_PORT, "targetPort": PORT_NAME, "protocol": "TCP" });
     let mut spec = json!({ "type": external.type_, "selector": selector(cluster, group) });
+    let mut vip = None;
     match (external.type_, external.port) {
         (ExternalType::LoadBalancer, given) => {
-            port["port"] = json!(given.unwrap_or(names::CLIENT_PORT.into()));
+            let number = given.unwrap_or(names::CLIENT_PORT.into());
+            port["port"] = json!(number);
+            vip = Some(number - i32::from(names::VIP_DISTANCE)).filter(|vip| *vip > 0);
             spec["loadBalancerSourceRanges"] = json!(external.load_balancer_source_ranges);
             if let Some(class) = &external.load_balancer_class {
                 spec["loadBalancerClass"] = json!(class);
@@ -92,7 +97,9 @@ pub fn service(plan: &Plan, external: &External, group: u32) -> Object {
         }
         (ExternalType::NodePort, None) | (ExternalType::ClusterIP, _) => {}
     }
-    spec["ports"] = json!([port]);
+    let vip =
+        vip.map(|vip| json!({ "name": "vip", "port": vip, "targetPort": PORT_NAME, "protocol": "TCP" }));
+    spec["ports"] = std::iter::once(port).chain(vip).collect();
     let (name, labels) = (names::external(cluster, group), names::group_labels(cluster, group));
     let mut object = Object::new(plan, Kind::Service, name, labels, json!({ "spec": spec }));
     let annotations =

@@ -30,7 +30,7 @@ pub fn object(plan: &Plan, operator_namespace: &str) -> Option<Object> {
     internal.extend(policy.administrators.iter().cloned());
     let mut ingress = vec![
         rule(&[names::INTERNAL_PORT], &internal),
-        rule(&[names::CLIENT_PORT, names::CLASSIC_PORT], &policy.clients),
+        rule(&[names::CLIENT_PORT, names::CLASSIC_PORT, names::VIP_PORT], &policy.clients),
         rule(&[names::HTTP_PORT], &policy.metrics),
     ];
     // Nodes replace the addresses of external clients by their own, so a policy cannot tell these clients apart.

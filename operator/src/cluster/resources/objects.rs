@@ -137,7 +137,10 @@ pub(super) fn selector(cluster: &str, group: u32) -> Value {
 }
 
 pub(super) fn client_ports() -> Value {
-    json!([port("client", names::CLIENT_PORT), port("classic", names::CLASSIC_PORT)])
+    // Older brokers do not listen on the VIP port, so it leads to the classic one.
+    let mut vip = port("vip", names::VIP_PORT);
+    vip["targetPort"] = json!(names::CLASSIC_PORT);
+    json!([port("client", names::CLIENT_PORT), port("classic", names::CLASSIC_PORT), vip])
 }
 
 /// The target is a number. A name would lead to the first container with such a port, which may be a sidecar.

@@ -97,3 +97,13 @@ async fn held_pulls_are_bounded_and_block_no_other_request() {
         assert_eq!(bodies(&client.next(|_| true).await.unwrap()), ["a"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_is_refused_on_purpose_names_another_way() {
+    let (_server, mut client) = start().await;
+    for (code, way) in [(3001, "`mainstay user`"), (25, "BrokerCluster"), (907, "`mainstay cluster status`")]
+    {
+        let refused = client.call(Frame::new(code)).await;
+        assert!(refused.code == REQUEST_CODE_NOT_SUPPORTED && refused.remark.contains(way), "{refused:?}");
+    }
+}

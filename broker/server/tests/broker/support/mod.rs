@@ -136,7 +136,8 @@ impl Group {
              [replication]\n{}\n[flush]\n{}\n[storage]\n{segments}\n{}\n\
              [listen]\nclient = \"127.0.0.1:0\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
              classic = \"127.0.0.1:0\"\n[internal]\n{}\n\
-             [[groups]]\nid = 0\naddress = \"127.0.0.1:1\"\nmembers = [{}]\n",
+             [[groups]]\nid = 0\naddress = \"127.0.0.1:1\"\nclassic_address = \"192.0.2.1:9876\"\n\
+             members = [{}]\n",
             self.nodes[index].name,
             self.plan.replication,
             self.plan.flush,
