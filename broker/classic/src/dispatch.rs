@@ -55,7 +55,7 @@ pub(crate) fn is_answered(request: &Frame, response: &Frame) -> bool {
 /// On the broker that holds the connection.
 pub(crate) async fn handle(api: &ClassicApi, request: &mut Request, session: &Arc<Session>) -> Handled {
     let known = api.service.access.until_users_known(request.deadline()).await.map_err(Failure::from);
-    request.user = match known.and_then(|()| access::authenticate(api, request)) {
+    request.user = match known.and_then(|()| access::authenticate_on(api, request, &session.peer)) {
         // RocketMQ's name server has no access control, so some clients do not sign this request.
         Err(_) if request.code == GET_ROUTEINFO_BY_TOPIC => None,
         user => user?,
@@ -121,7 +121,9 @@ pub(crate) fn handler<'a>(api: &'a ClassicApi, request: &'a Request) -> Option<B
         NOTIFICATION => peek::notification(api, request).boxed(),
         VIEW_MESSAGE_BY_ID => admin::view_message(api, request).boxed(),
         QUERY_MESSAGE => admin::query_messages(api, request).boxed(),
-        UPDATE_AND_CREATE_TOPIC => admin::create_topic(api, request).boxed(),
+        UPDATE_AND_CREATE_TOPIC => admin::change_topic(api, request).boxed(),
+        UPDATE_AND_CREATE_TOPIC_LIST => admin::change_topics(api, request).boxed(),
+        PUT_KV_CONFIG | GET_KV_CONFIG => admin::order_config(api, request).boxed(),
         _ => {
             let handling = admin::admin_handler(api, request)?;
             async {

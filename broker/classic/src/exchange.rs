@@ -75,7 +75,12 @@ impl Request {
 
     /// How messages are loaded for this request.
     pub(crate) fn reading(&self, codecs: Codecs) -> LoadOptions<'_> {
-        LoadOptions { connection: self.connection.as_ref(), user: self.user_name(), codecs, until: self.deadline() }
+        LoadOptions {
+            connection: self.connection.as_ref(),
+            user: self.user_name(),
+            codecs,
+            until: self.deadline(),
+        }
     }
 
     /// When the request stops waiting or searching for messages.

@@ -20,6 +20,8 @@ const COMMITS: i32 = 1;
 const MAY_BE_HELD: i32 = 2;
 const HAS_SUBSCRIPTION: i32 = 4;
 const CLASS_FILTER: i32 = 8;
+/// How long a pull may wait for a quota even if it may not be held.
+const QUOTA_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn pull(api: &ClassicApi, request: &Request) -> Handled {
     let (group, queue) = (names::pulling_group(api, request).await?, names::queue(api, request).await?);
@@ -33,7 +35,17 @@ pub(crate) async fn pull(api: &ClassicApi, request: &Request) -> Handled {
     let is_go = request.language == Language::GO;
     let commit = request.fields.optional::<u64>("commitOffset").ok().flatten().map(QueueOffset);
     let commit = commit.filter(|_| flags & COMMITS != 0 && !is_go);
-    let pull = PullRequest { group: &group, queue: &queue, from, filter: &filter, max };
+    let earliest = request.received + QUOTA_WAIT;
+    let until = if flags & MAY_BE_HELD == 0 { earliest } else { earliest.max(request.hold_end()) };
+    let pull = PullRequest {
+        group: &group,
+        queue: &queue,
+        from,
+        filter: &filter,
+        max,
+        user: request.user_name(),
+        until,
+    };
     let pulled = loop {
         let (pulled, verdict) =
             api.service.offsets.pull(&request.ends, &pull, commit, request.deadline()).await?;
@@ -95,6 +107,10 @@ async fn begin_pull(
     let given = expression(field("expressionType"), field("subscription"));
     if flags & HAS_SUBSCRIPTION != 0 {
         return parse_filter(api, &given);
+    }
+    // As in RocketMQ, this concerns only pulls that rely on a heartbeat: those of push consumers.
+    if !known.members.is_empty() && !known.is_clustering() {
+        api.service.catalog.require_broadcasting(group)?;
     }
     let version = request.fields.optional("subVersion")?.unwrap_or(0);
     match (subscribed(&known, queue.topic.as_str(), version), given) {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use mainstay_messaging::TRACE_TOPIC;
+use mainstay_messaging::{TRACE_TOPIC, TopicPermission};
 use mainstay_node::config::{BrokerGroup, Config};
 use mainstay_node::connection::Network;
 use mainstay_record::GroupId;
@@ -20,15 +20,37 @@ use crate::{ClassicApi, names};
 
 /// Producers use the route of this topic to send to a topic that does not exist yet.
 pub(crate) const DEFAULT_TOPIC: &str = "TBW102";
+/// Bits of `perm`.
+pub(crate) const INHERIT: u8 = 1;
+const WRITE: u8 = 2;
 const READ: u8 = 4;
-pub(crate) const READ_WRITE: u8 = 6;
-const READ_WRITE_INHERIT: u8 = 7;
+
+pub(crate) const fn perm(permission: TopicPermission) -> u8 {
+    match permission {
+        TopicPermission::ReadWrite => READ | WRITE,
+        TopicPermission::ReadOnly => READ,
+        TopicPermission::WriteOnly => WRITE,
+    }
+}
+
+/// The numbers of queues in one broker group.
+#[derive(Debug, Clone, Copy)]
+struct Queues {
+    writable: u32,
+    readable: u32,
+}
+
+impl Queues {
+    const fn both(count: u32) -> Self {
+        Self { writable: count, readable: count }
+    }
+}
 
 pub(crate) async fn route(api: &ClassicApi, request: &Request, session: &Session) -> Handled {
     let (config, name) = (&api.service.config, request.fields.text("topic")?);
     if name == DEFAULT_TOPIC && config.topics.auto_create {
-        return route_with(api, session, READ_WRITE_INHERIT, |_| {
-            config.topics.queues / config.initial_groups()
+        return route_with(api, session, READ | WRITE | INHERIT, |_| {
+            Queues::both(config.topics.queues / config.initial_groups())
         });
     }
     // Admin clients find the brokers by the name of the cluster.
@@ -37,9 +59,10 @@ pub(crate) async fn route(api: &ClassicApi, request: &Request, session: &Session
             .strip_prefix(config.cluster.as_str())
             .is_some_and(|rest| ["", REPLY_TOPIC_SUFFIX].contains(&rest));
     match names::permitted_topic(api, request, name).await {
-        Ok(topic) => {
-            route_with(api, session, READ_WRITE, |group| topic.queues_in(group, config.initial_groups()))
-        }
+        Ok(topic) => route_with(api, session, perm(topic.settings.permission), |group| Queues {
+            writable: topic.queues_in(group, config.initial_groups()),
+            readable: topic.readable_queues_in(group, config.initial_groups()),
+        }),
         Err(failure)
             if matches!(failure.code(), response::SYSTEM_ERROR | response::SERVICE_NOT_AVAILABLE) =>
         {
@@ -47,7 +70,7 @@ pub(crate) async fn route(api: &ClassicApi, request: &Request, session: &Session
         }
         // A new consumer asks for this route before its heartbeat creates the group, and again only after 30 s.
         Err(_) if is_built_in || names::is_future_retry_topic(api, request, name) => {
-            route_with(api, session, READ_WRITE, |_| 1)
+            route_with(api, session, READ | WRITE, |_| Queues::both(1))
         }
         Err(failure) => Err(reject(
             response::TOPIC_NOT_EXIST,
@@ -60,18 +83,18 @@ fn route_with(
     api: &ClassicApi,
     session: &Session,
     permission: u8,
-    queues: impl Fn(GroupId) -> u32,
+    queues: impl Fn(GroupId) -> Queues,
 ) -> Handled {
     let addresses = api.service.cluster.addresses();
     let groups = seen_from(session.network, addresses.routed())?;
-    let groups = groups.iter().filter(|group| queues(group.id) > 0);
+    let groups = groups.iter().filter(|group| queues(group.id).readable > 0);
     let queue_data = |group: &BrokerGroup| {
         json!({
             "brokerName": broker_name(&api.service.config, group.id),
-            "perm": if addresses.is_leaving(group.id) { READ } else { permission },
-            "readQueueNums": queues(group.id),
+            "perm": if addresses.is_leaving(group.id) { permission & READ } else { permission },
+            "readQueueNums": queues(group.id).readable,
             "topicSysFlag": 0,
-            "writeQueueNums": queues(group.id),
+            "writeQueueNums": queues(group.id).writable,
         })
     };
     let (brokers, queues): (Vec<_>, Vec<_>) =

@@ -26,6 +26,7 @@ mod forward;
 mod forwarded_polls;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod group_changes;
 mod heartbeat;
 mod lanes;
 mod memory;

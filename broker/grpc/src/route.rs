@@ -2,6 +2,9 @@
 //!
 //! Invariants that clients rely on: every broker id is 0, there is exactly one address with its scheme, the permission
 //! of a queue that they should use is READ_WRITE, and the accepted message types are set.
+//!
+//! That permission also stands for a read-only or write-only topic. With a route that has no queue for them, Java
+//! clients do not start and others fail without a reason, while the broker's own rejection names it.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -33,7 +36,11 @@ pub(crate) async fn query_route(
     request: &QueryRouteRequest,
 ) -> Result<QueryRouteResponse, CallError> {
     let client = &caller.require_client()?;
-    let topic = api.service.catalog.topic(&full_name(request.topic.as_ref()), caller.deadline()).await?;
+    let topic = api
+        .service
+        .catalog
+        .topic(&full_name(request.topic.as_ref()), caller.user(), caller.deadline())
+        .await?;
     let kind = api.clients.kind(client);
     if kind == ClientType::Producer {
         api.producers.record_topic(client, topic.name.as_str());
@@ -58,7 +65,11 @@ pub(crate) async fn query_assignment(
 ) -> Result<QueryAssignmentResponse, CallError> {
     caller.require_client_id()?;
     api.service.catalog.group_name(&full_name(request.group.as_ref()))?;
-    let topic = api.service.catalog.topic(&full_name(request.topic.as_ref()), caller.deadline()).await?;
+    let topic = api
+        .service
+        .catalog
+        .topic(&full_name(request.topic.as_ref()), caller.user(), caller.deadline())
+        .await?;
     let name = request.topic.clone().unwrap_or_default();
     let addresses = api.service.cluster.addresses();
     let groups = seen_from(caller.network, addresses.routed())?;
@@ -74,9 +85,15 @@ fn queues(
     name: &Resource,
     reached: Option<&Endpoints>,
 ) -> Vec<MessageQueue> {
-    brokers(config, groups, topic, reached)
-        .flat_map(|(broker, share)| (0..share as i32).map(move |id| queue(topic, name, broker.clone(), id)))
-        .collect()
+    let initial = config.initial_groups();
+    let of_group = |(broker, group): (Broker, GroupId)| {
+        (0..topic.readable_queues_in(group, initial)).map(move |id| {
+            let is_retired = id >= topic.queues_in(group, initial);
+            let permission = if is_retired { Permission::Read } else { Permission::ReadWrite };
+            MessageQueue { permission: permission as i32, ..queue(topic, name, broker.clone(), id as i32) }
+        })
+    };
+    brokers(config, groups, topic, reached).flat_map(of_group).collect()
 }
 
 /// One assignment for each broker group with queues of `topic`. Every consumer receives from all of them.
@@ -104,16 +121,16 @@ fn brokers(
     groups: &[BrokerGroup],
     topic: &Topic,
     reached: Option<&Endpoints>,
-) -> impl Iterator<Item = (Broker, u32)> {
+) -> impl Iterator<Item = (Broker, GroupId)> {
     let is_single = matches!(groups, [group] if group.members.len() == 1);
     groups.iter().filter_map(move |group| {
-        let share = topic.queues_in(group.id, config.initial_groups());
+        let share = topic.readable_queues_in(group.id, config.initial_groups());
         let broker = || Broker {
             name: broker_name(config, group.id),
             id: LEADER,
             endpoints: Some(address(&group.address, reached.filter(|_| is_single))),
         };
-        (share > 0).then(|| (broker(), share))
+        (share > 0).then(|| (broker(), group.id))
     })
 }
 

@@ -23,9 +23,6 @@ const PRODUCER_ATTEMPTS: i32 = 3;
 /// one.
 const MAX_LISTED_DELAYS: u32 = 64;
 const DOUBLING: u32 = 2;
-/// After a failure, the Go client continues with the next message of the batch before it retries the failed one. Only a
-/// batch of one message keeps the order.
-const GO_FIFO_BATCH: i32 = 1;
 const LITE_SUBSCRIPTION_QUOTA: i32 = 2000;
 const MAX_LITE_TOPIC_BYTES: i32 = 64;
 
@@ -61,11 +58,7 @@ pub(crate) fn merge(
             let filters = (push && language != Language::NodeJs).then_some(filters);
             let group = merge_subscription(subscription, kind, filters)?;
             let delivery_policy = delivery_policy(group.as_str(), &subscription.subscriptions);
-            let fifo = delivery_policy.order == DeliveryOrder::Fifo;
-            subscription.fifo = Some(fifo);
-            if fifo && language == Language::Golang {
-                subscription.receive_batch_size = Some(GO_FIFO_BATCH);
-            }
+            set_order(subscription, delivery_policy.order, language != Language::Golang);
             consumer_policy(&delivery_policy, language)
         }
         None => {
@@ -77,6 +70,15 @@ pub(crate) fn merge(
     });
     settings.metric = Some(Metric { on: false, endpoints: None });
     Ok(settings)
+}
+
+/// A client that does not keep the order within a batch gets ordered messages one by one. The Go client never does:
+/// after a failure, it continues with the next message of the batch before it retries the failed one.
+pub(crate) fn set_order(subscription: &mut Subscription, order: DeliveryOrder, keeps_order_in_batch: bool) {
+    let fifo = order == DeliveryOrder::Fifo;
+    subscription.fifo = Some(fifo);
+    subscription.receive_batch_size =
+        Some(if fifo && !keeps_order_in_batch { 1 } else { MAX_RECEIVE_BATCH as i32 });
 }
 
 fn client_type(settings: &Settings) -> Checked<ClientType> {
@@ -113,7 +115,6 @@ fn merge_subscription(
             names::parse_filter(filters, entry.expression.as_ref())?;
         }
     }
-    subscription.receive_batch_size = Some(MAX_RECEIVE_BATCH as i32);
     subscription.long_polling_timeout = Some(wire_duration(MAX_POLL));
     if matches!(kind, ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer) {
         subscription.lite_subscription_quota = Some(LITE_SUBSCRIPTION_QUOTA);
@@ -139,7 +140,7 @@ fn producer_policy() -> RetryPolicy {
 ///
 /// In FIFO groups, the Node client does not retry at all if it gets a list. The Python client supports only lists of
 /// whole seconds.
-fn consumer_policy(delivery_policy: &DeliveryPolicy, language: Language) -> RetryPolicy {
+pub(crate) fn consumer_policy(delivery_policy: &DeliveryPolicy, language: Language) -> RetryPolicy {
     let DeliveryPolicy { order, max_attempts, retry } = delivery_policy;
     let strategy = match (retry, language) {
         (Retry::Exponential { initial, max, multiplier }, language) if language != Language::Python => {

@@ -19,6 +19,7 @@ use crate::GrpcApi;
 use crate::auth::AuthSession;
 use crate::caller::Caller;
 use crate::clients::ClientKey;
+use crate::group_changes::GroupChanges;
 use crate::names::full_name;
 use crate::producers::{Commands, MayPublish, StreamId};
 use crate::rejection::{Rejection, ok};
@@ -82,7 +83,7 @@ fn apply_settings(
     client: &ClientKey<'_>,
     session: Option<&AuthSession>,
     settings: Settings,
-) -> Result<TelemetryCommand, Rejection> {
+) -> Result<Settings, Rejection> {
     if let Some(session) = session {
         session.check(&settings)?;
     }
@@ -100,7 +101,7 @@ fn apply_settings(
             api.producers.record_topic(client, &full_name(Some(topic)));
         }
     }
-    Ok(TelemetryCommand { status: Some(ok()), command: Some(Command::Settings(merged)) })
+    Ok(merged)
 }
 
 /// Waits until the credentials of the stream are no longer valid. Never returns without authentication.
@@ -131,9 +132,21 @@ async fn serve_stream(
 ) {
     let (api, client) = (&open.api, &open.client);
     let mut session_end = pin!(session_end(session.as_ref()));
+    let mut changes = GroupChanges::default();
     loop {
-        let command = tokio::select! {
-            command = commands.message() => command,
+        let reply = tokio::select! {
+            command = commands.message() => match command {
+                Ok(Some(TelemetryCommand { command: Some(Command::Settings(settings)), .. })) => {
+                    apply_settings(api, client, session.as_ref(), settings)
+                }
+                Ok(Some(_)) => continue,
+                Ok(None) => return,
+                Err(error) => {
+                    debug!(client = client.id(), %error, "telemetry stream broke");
+                    return;
+                }
+            },
+            settings = changes.next(&api.service.catalog) => Ok(settings),
             rejection = &mut session_end => {
                 debug!(client = client.id(), %rejection, "telemetry stream ended");
                 // If the queue is full, the client only sees the stream end.
@@ -143,17 +156,10 @@ async fn serve_stream(
             () = api.service.stop.cancelled() => return,
             () = replies.closed() => return,
         };
-        let reply = match command {
-            Ok(Some(TelemetryCommand { command: Some(Command::Settings(settings)), .. })) => {
-                apply_settings(api, client, session.as_ref(), settings)
-            }
-            Ok(Some(_)) => continue,
-            Ok(None) => return,
-            Err(error) => {
-                debug!(client = client.id(), %error, "telemetry stream broke");
-                return;
-            }
-        };
+        let reply = reply.map(|mut settings| {
+            changes.note(&mut settings);
+            TelemetryCommand { status: Some(ok()), command: Some(Command::Settings(settings)) }
+        });
         let refused = reply.is_err();
         let reply = reply.map_err(|rejection| {
             warn!(client = client.id(), %rejection, "settings refused");

@@ -1,12 +1,15 @@
 //! The requests of `mqadmin`, `DefaultMQAdminExt` and the dashboard. They ask each broker group on its own.
 
+mod changes;
 mod clients;
 mod connections;
+mod groups;
 mod lookup;
-mod metadata;
 mod progress;
 mod runtime;
 mod statistics;
+mod topic_changes;
+mod topics;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -18,25 +21,27 @@ use crate::{ClassicApi, assignment};
 
 pub(crate) use self::connections::consumers_in_cluster;
 pub(crate) use self::lookup::{look_up, query_messages, view_message};
-pub(crate) use self::metadata::create_topic;
 pub(crate) use self::progress::announce_offsets;
+pub(crate) use self::topic_changes::{change_topic, change_topics};
+pub(crate) use self::topics::order_config;
 
 /// The handler of a request that only administrators may send. It does nothing before it is awaited.
 pub(super) fn admin_handler<'a>(api: &'a ClassicApi, request: &'a Request) -> Option<BoxFuture<'a, Handled>> {
     Some(match request.code {
         GET_ALL_TOPIC_LIST_FROM_NAMESERVER | GET_TOPICS_BY_CLUSTER => {
-            async { Ok(metadata::topic_list(api, |_| true)) }.boxed()
+            async { Ok(topics::topic_list(api, |_| true)) }.boxed()
         }
         GET_SYSTEM_TOPIC_LIST_FROM_NS | GET_SYSTEM_TOPIC_LIST_FROM_BROKER => {
-            async { Ok(metadata::topic_list(api, TopicName::is_trace)) }.boxed()
+            async { Ok(topics::topic_list(api, TopicName::is_trace)) }.boxed()
         }
-        GET_ALL_TOPIC_CONFIG => async { Ok(metadata::all_topic_configs(api)) }.boxed(),
-        GET_TOPIC_CONFIG => metadata::one_topic_config(api, request).boxed(),
-        DELETE_TOPIC_IN_BROKER | DELETE_TOPIC_IN_NAMESRV => metadata::delete_topic(api, request).boxed(),
-        GET_ALL_SUBSCRIPTIONGROUP_CONFIG => async { Ok(metadata::all_group_configs(api)) }.boxed(),
-        GET_SUBSCRIPTIONGROUP_CONFIG => metadata::one_group_config(api, request).boxed(),
-        UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => metadata::create_group(api, request).boxed(),
-        DELETE_SUBSCRIPTIONGROUP => metadata::delete_group(api, request).boxed(),
+        GET_ALL_TOPIC_CONFIG => async { Ok(topics::all_configs(api)) }.boxed(),
+        GET_TOPIC_CONFIG => topics::one_config(api, request).boxed(),
+        DELETE_TOPIC_IN_BROKER | DELETE_TOPIC_IN_NAMESRV => topics::delete(api, request).boxed(),
+        GET_ALL_SUBSCRIPTIONGROUP_CONFIG => async { Ok(groups::all_configs(api)) }.boxed(),
+        GET_SUBSCRIPTIONGROUP_CONFIG => groups::one_config(api, request).boxed(),
+        UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => groups::change_one(api, request).boxed(),
+        UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => groups::change_list(api, request).boxed(),
+        DELETE_SUBSCRIPTIONGROUP => groups::delete(api, request).boxed(),
         SET_MESSAGE_REQUEST_MODE => assignment::set_request_mode(api, request).boxed(),
         GET_TOPIC_STATS_INFO => progress::topic_stats(api, request).boxed(),
         GET_CONSUME_STATS => progress::consume_stats(api, request).boxed(),

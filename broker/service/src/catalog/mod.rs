@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use mainstay_messaging::{
     Command, ConsumerGroup, CreateGroup, CreateTopic, DeliveryOrder, FeatureLevel, GroupName, GroupSettings,
-    Metadata, QueueCount, RetryPolicy, Revision, StartPosition, Topic, TopicKind, TopicName,
+    Metadata, QueueCount, RetryPolicy, Revision, StartPosition, Topic, TopicKind, TopicName, UserName,
 };
 use mainstay_node::config::{Config, DeliveryStart};
 use mainstay_node::peers::clients;
@@ -95,11 +95,11 @@ impl Catalog {
     }
 
     /// The topic with this name. A missing one is created for normal messages, if the configuration allows it.
-    pub async fn topic(&self, name: &str, deadline: Instant) -> Result<Topic> {
+    pub async fn topic(&self, name: &str, user: Option<&str>, deadline: Instant) -> Result<Topic> {
         let new = |name: &TopicName| {
             self.new_by_use(name, TopicKind::Normal).filter(|_| !name.as_str().starts_with('%'))
         };
-        self.topic_or(name, new, deadline).await
+        self.topic_for(user, name, new, deadline).await
     }
 
     /// The type and the queues of a topic that a client creates by using it, if the configuration allows that.
@@ -116,9 +116,22 @@ impl Catalog {
         new: impl Fn(&TopicName) -> Option<(TopicKind, u32)>,
         deadline: Instant,
     ) -> Result<Topic> {
+        self.topic_for(None, name, new, deadline).await
+    }
+
+    /// As [`Self::topic_or`]. A new topic counts against the quota of `user`, unless the brokers need it themselves.
+    pub async fn topic_for(
+        &self,
+        user: Option<&str>,
+        name: &str,
+        new: impl Fn(&TopicName) -> Option<(TopicKind, u32)>,
+        deadline: Instant,
+    ) -> Result<Topic> {
         let create = |name: TopicName| {
             let (kind, queues) = new(&name)?;
-            Some(Command::CreateTopic(CreateTopic::new(name, kind, QueueCount::new(queues).ok()?)))
+            let owner = owner(user).filter(|_| !name.is_derived() && !name.is_trace());
+            let create = CreateTopic::new(name, kind, QueueCount::new(queues).ok()?);
+            Some(Command::CreateTopic(CreateTopic { owner, ..create }))
         };
         self.entry(name, deadline, create).await
     }
@@ -132,8 +145,26 @@ impl Catalog {
     }
 
     /// The consumer group for receiving from `topic`, which decides the order of a new one.
-    pub async fn group(&self, name: &str, topic: &Topic, deadline: Instant) -> Result<ConsumerGroup> {
-        self.group_or(name, Some(order_for(topic)), deadline).await
+    pub async fn group(
+        &self,
+        name: &str,
+        topic: &Topic,
+        user: Option<&str>,
+        deadline: Instant,
+    ) -> Result<ConsumerGroup> {
+        self.group_for(user, name, order_for(topic), deadline).await
+    }
+
+    /// The consumer group with this name. A missing one is created if the configuration allows it, and counts against
+    /// the quota of `user`.
+    pub async fn group_for(
+        &self,
+        user: Option<&str>,
+        name: &str,
+        order: DeliveryOrder,
+        deadline: Instant,
+    ) -> Result<ConsumerGroup> {
+        self.entry(name, deadline, |name| create_group_command(&self.config, &name, order, user)).await
     }
 
     /// The consumer group with this name. If it is missing, it is created only with an `order`.
@@ -143,13 +174,27 @@ impl Catalog {
         order: Option<DeliveryOrder>,
         deadline: Instant,
     ) -> Result<ConsumerGroup> {
-        self.entry(name, deadline, |name| create_group_command(&self.config, &name, order?)).await
+        self.entry(name, deadline, |name| create_group_command(&self.config, &name, order?, None)).await
     }
 
     /// The consumer group with this name. It is created if it does not exist, whatever the configuration says.
     pub async fn ensure_group(&self, create: CreateGroup, deadline: Instant) -> Result<ConsumerGroup> {
         let name = create.name.clone();
-        self.entry(name.as_str(), deadline, |_| Some(Command::CreateGroup(create))).await
+        self.ensure(name.as_str(), Command::CreateGroup(create), deadline).await
+    }
+
+    /// As [`Self::ensure_group`], for topics.
+    pub async fn ensure_topic(&self, create: CreateTopic, deadline: Instant) -> Result<Topic> {
+        let name = create.name.clone();
+        self.ensure(name.as_str(), Command::CreateTopic(create), deadline).await
+    }
+
+    /// Does not ask first whether the entry exists, because an import would fetch all metadata for each of its entries.
+    async fn ensure<E: CatalogEntry>(&self, name: &str, create: Command, deadline: Instant) -> Result<E> {
+        if self.find_applied::<E>(name).is_none() {
+            Box::pin(self.definitions.create_from_any_broker(create, deadline)).await?;
+        }
+        Box::pin(self.wait_until_applied(name, deadline)).await
     }
 
     /// Validates a topic name, whether or not the topic exists. Allocates nothing for an existing topic.
@@ -160,6 +205,16 @@ impl Catalog {
     /// As [`Self::topic_name`], for consumer groups.
     pub fn group_name(&self, name: &str) -> Result<GroupName> {
         self.metadata().group(name).map_or_else(|| wire::group_name(name), |group| Ok(group.name.clone()))
+    }
+
+    /// Fails if the consumers of the group may not each read all messages.
+    pub fn require_broadcasting(&self, name: &GroupName) -> Result<()> {
+        if self.metadata().group(name.as_str()).is_some_and(|group| group.settings.rejects_broadcasting) {
+            let text =
+                format!("consumer group '{name}' does not allow broadcasting (consumeBroadcastEnable)");
+            return Err(Error::new(Reason::Forbidden, text));
+        }
+        Ok(())
     }
 
     /// How messages of `topics` are delivered to `group`, or would be if it were created by receiving from them.
@@ -277,7 +332,12 @@ impl Catalog {
 }
 
 /// The command that creates a consumer group on first use, if the configuration allows it.
-fn create_group_command(config: &Config, name: &GroupName, order: DeliveryOrder) -> Option<Command> {
+fn create_group_command(
+    config: &Config,
+    name: &GroupName,
+    order: DeliveryOrder,
+    user: Option<&str>,
+) -> Option<Command> {
     let start = match config.consumer_groups.start {
         DeliveryStart::Earliest => StartPosition::Earliest,
         DeliveryStart::Latest => StartPosition::Latest,
@@ -292,9 +352,13 @@ fn create_group_command(config: &Config, name: &GroupName, order: DeliveryOrder)
             max_attempts,
             retry,
             settings: GroupSettings::default(),
-            owner: None,
+            owner: owner(user),
         })
     })
+}
+
+fn owner(user: Option<&str>) -> Option<UserName> {
+    UserName::new(user?).ok()
 }
 
 /// Delivery order of a consumer group that is created by receiving from this topic.

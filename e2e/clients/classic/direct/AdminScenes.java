@@ -41,13 +41,13 @@ final class AdminScenes {
         stage.run(() -> Main.createTopic(admin, name, 3));
         Stage.same("the queues of a new topic", 3, client.examineTopicStats(name).getOffsetTable().size());
         stage.run(() -> client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 3, 3, 6)));
-        // Unlike in RocketMQ, the queues of a topic are fixed.
-        stage.refused("another number of queues", ILLEGAL_OPERATION,
-            () -> client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 5, 5, 6)));
+        stage.refused("queues that nobody would read", ILLEGAL_OPERATION,
+            () -> client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 3, 5, 6)));
+        stage.run(() -> client.createAndUpdateTopicConfig(admin.address(), new TopicConfig(name, 5, 5, 6)));
         var route = client.examineTopicRouteInfo(name).getQueueDatas().get(0);
-        Stage.same("the route", List.of(admin.broker(), 3, 3, 6),
+        Stage.same("the route", List.of(admin.broker(), 5, 5, 6),
             List.of(route.getBrokerName(), route.getReadQueueNums(), route.getWriteQueueNums(), route.getPerm()));
-        Stage.same("the configured queues", 3, client.examineTopicConfig(admin.address(), name).getWriteQueueNums());
+        Stage.same("the configured queues", 5, client.examineTopicConfig(admin.address(), name).getWriteQueueNums());
         Stage.expect(client.fetchAllTopicList().getTopicList().contains(name), "the new topic is not listed");
         stage.run(() -> client.deleteTopicInBroker(Set.of(admin.address()), name));
         Stage.expect(!client.fetchAllTopicList().getTopicList().contains(name), "the deleted topic is listed");
@@ -67,7 +67,9 @@ final class AdminScenes {
         Stage.same("the retries of a new group", 5, stage.call(update));
         Stage.same("the retries after an equal update", 5, stage.call(update));
         group.setRetryMaxTimes(7);
-        stage.refused("another number of retries", ILLEGAL_OPERATION, update::call);
+        Stage.same("the retries after a change", 7, stage.call(update));
+        group.setRetryQueueNums(2);
+        stage.refused("more retry queues", ILLEGAL_OPERATION, update::call);
         stage.refused("the connections of an unused group", CONSUMER_NOT_ONLINE,
             () -> client.examineConsumerConnectionInfo(name));
         stage.run(() -> client.deleteSubscriptionGroup(admin.address(), name));
