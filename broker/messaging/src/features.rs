@@ -35,6 +35,11 @@ impl FeatureLevel {
         self.0 >= 4
     }
 
+    /// A failed FIFO message makes a receive pass over no message in another queue.
+    pub(crate) const fn fails_per_queue(self) -> bool {
+        self.0 >= 4
+    }
+
     /// Replicas can read the fingerprint of a message.
     pub const fn knows_fingerprints(self) -> bool {
         self.0 >= 3

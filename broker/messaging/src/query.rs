@@ -178,7 +178,14 @@ impl State {
             }
         };
         let queue_order = QueueOrder::of(topic.topic.kind);
-        let messages = subscription.candidates(&topic.queues, &receive.queues, queue_order, now, max);
+        let messages = subscription.candidates(
+            &topic.queues,
+            topic.moved_through,
+            &receive.queues,
+            queue_order,
+            now,
+            max,
+        );
         Candidates { topic: topic.topic.revision, messages }
     }
 

@@ -67,6 +67,9 @@ pub struct Options {
     /// A broker that stops waits only a limited time for the leader's answers to its receives, and then responds without
     /// messages. Set this if the machine may be too slow for that limit: empty receives then count as interrupted.
     pub slow_stops: bool,
+    /// Topics have got more or fewer queues, so a message group may be in several queues. Between these, the order of
+    /// the sends counts.
+    pub queues_may_change: bool,
 }
 
 impl Default for Options {
@@ -81,6 +84,7 @@ impl Default for Options {
             expired: BTreeSet::new(),
             leader_lost: Vec::new(),
             slow_stops: false,
+            queues_may_change: false,
         }
     }
 }

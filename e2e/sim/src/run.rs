@@ -121,7 +121,7 @@ fn run_plan(seed: u64, plan: Plan, rng: Rng, verbose: bool) -> TrialResult {
 fn describe(plan: &Plan) -> String {
     let trial = plan.trial.map(|trial| format!("{:?}, ", trial.fault)).unwrap_or_default();
     format!(
-        "{trial}{} groups, {:?} of {} (W={}), flush {:?}, segments of {} KiB, disks of {}, snapshots every {} KiB, {:?}, {:?}, topics {:?}, {} attempts, SQL filters {}, latest features {}, fdatasync up to {} ms, {} operators, faults {:?}",
+        "{trial}{} groups, {:?} of {} (W={}), flush {:?}, segments of {} KiB, disks of {}, snapshots every {} KiB, {:?}, {:?}, topics {:?}, {} attempts, SQL filters {}, changes {}, latest features {}, fdatasync up to {} ms, {} operators, faults {:?}",
         plan.groups,
         plan.kind,
         plan.members(),
@@ -135,6 +135,7 @@ fn describe(plan: &Plan) -> String {
         plan.topics,
         plan.max_attempts,
         plan.sql_filters,
+        plan.changes,
         plan.upgraded_at.map_or("never".to_owned(), |since| format!("after {} ms", since / 1000)),
         plan.sync_time / 1000,
         plan.operators,

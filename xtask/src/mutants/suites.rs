@@ -199,6 +199,12 @@ fn hint(fault: Fault) -> (&'static str, &'static str, &'static str) {
         Fault::TrustStaleOffset | Fault::ReuseOffsets => {
             (MESSAGING, "messaging", "stale_offsets::no_offset_from_before_skips_what_came_after")
         }
+        Fault::ReplaceUpdated => {
+            (MESSAGING, "messaging", "updates::another_broker_group_keeps_messages_and_progress")
+        }
+        Fault::ForgetMovedGroups => {
+            (MESSAGING, "messaging", "updates_model::message_groups_stay_in_order_and_nothing_is_lost")
+        }
         Fault::UndoReset => {
             (MESSAGING, "messaging", "offsets::a_reset_holds_until_a_consumer_has_followed_it")
         }

@@ -7,7 +7,7 @@ use crate::consumers::cursor::Cursor;
 use crate::consumers::moved::OtherQueues;
 use crate::consumers::subscription::Subscription;
 use crate::queues::index::QueueIndex;
-use crate::{Filter, GroupName, QueueOffset, ReceiptHandle, State, TopicName};
+use crate::{Filter, GroupName, QueueOffset, ReceiptHandle, State};
 
 /// One pull looks at no more messages, because the replica waits for it.
 const MAX_SCANNED: u64 = 4096;
@@ -116,22 +116,6 @@ impl State {
             offset,
             token: cursor.leases().get(&offset.0)?.token,
         })
-    }
-
-    /// How many messages each topic has ever had in its queues.
-    pub fn stored_counts(&self) -> impl Iterator<Item = (TopicName, u64)> {
-        self.topics.iter().map(|(name, topic)| (name.clone(), topic.queues.iter().map(QueueIndex::end).sum()))
-    }
-
-    /// The sum of the offsets of each consumer group.
-    pub fn consumed_counts(&self) -> impl Iterator<Item = (GroupName, u64)> {
-        let mut sums = foldhash::HashMap::default();
-        for (group, subscription) in self.topics.values().flat_map(|topic| &topic.subscriptions) {
-            *sums.entry(*group).or_insert(0) += subscription.cursors().iter().map(Cursor::next).sum::<u64>();
-        }
-        self.groups
-            .iter()
-            .filter_map(move |(name, state)| Some((name.clone(), *sums.get(&state.group.revision)?)))
     }
 
     pub(super) fn index_of(&self, queue: &TopicQueue) -> Option<&QueueIndex> {

@@ -178,10 +178,16 @@ impl Cursor {
     }
 
     /// Up to `max` offsets of new messages, in the order in which a receive examines them.
-    pub(crate) fn new_offsets(&self, index: &QueueIndex, now: Timestamp, max: usize) -> Vec<u64> {
+    pub(crate) fn new_offsets(
+        &self,
+        index: &QueueIndex,
+        others: OtherQueues<'_>,
+        now: Timestamp,
+        max: usize,
+    ) -> Vec<u64> {
         match self {
             Self::Concurrent(cursor) => cursor.new_offsets(index, max),
-            Self::Fifo(cursor) => cursor.new_offsets(index, now, max),
+            Self::Fifo(cursor) => cursor.new_offsets(index, others, now, max),
         }
     }
 

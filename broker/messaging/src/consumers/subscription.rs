@@ -208,6 +208,7 @@ impl Subscription {
     pub(crate) fn candidates(
         &self,
         queues: &[QueueIndex],
+        moved_through: Option<RecordId>,
         selection: &QueueSelection,
         queue_order: QueueOrder,
         now: Timestamp,
@@ -221,7 +222,10 @@ impl Subscription {
             let room = max - candidates.len();
             let offsets = match stage {
                 ReceiveStage::Due => cursor.due_offsets(index, now, room),
-                ReceiveStage::New => cursor.new_offsets(index, now, room),
+                ReceiveStage::New => {
+                    let others = OtherQueues::of(queue, moved_through, queues, &self.cursors);
+                    cursor.new_offsets(index, others, now, room)
+                }
             };
             candidates.extend(offsets.into_iter().map(|offset| Candidate {
                 queue: QueueId(queue),

@@ -1,15 +1,19 @@
 //! All commands can be encoded and decoded, and invalid bytes cause no panic.
 
+use std::num::{NonZeroU32, NonZeroU64};
+
 use bytes::{Bytes, BytesMut};
+use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::{
     Ack, ChangeInvisible, ChangeUser, Check, Command, ConsumerGroup, CopyForward, CreateGroup, CreateTopic,
     CreateUser, DeadLetter, Decision, DecodeError, DeleteGroup, DeleteTopic, DeleteUser, DeliveryOrder,
     Encoding, EndTransaction, FeatureLevel, Filter, FilterResults, GroupName, MAX_RETRY_DELAY_MS,
     MAX_RETRY_DELAYS, MessageKind, MessageLocation, Metadata, MetadataChanges, NoteChecks, Outcome, Publish,
-    PublishTarget, QueueCount, QueueId, QueueOffset, QueueSelection, QueuedDeadLetter, RaiseFeatures,
-    RaiseVersion, Recall, RecallHandle, ReceiptHandle, Receive, ReleaseDue, Resend, ResetGroup, ResetTo,
-    RetryPolicy, Revision, Rights, SetOffset, StartPosition, SyncMetadata, Topic, TopicKind, TopicName,
-    TransactionId, Trim, User, UserName, UserSecret,
+    PublishTarget, PurgeTopic, QueueCount, QueueId, QueueOffset, QueueSelection, QueuedDeadLetter,
+    RaiseFeatures, RaiseVersion, RateLimits, Recall, RecallHandle, ReceiptHandle, Receive, ReleaseDue,
+    Resend, ResetGroup, ResetTo, RetentionPolicy, RetryPolicy, Revision, Rights, SetOffset, SetReadable,
+    Skip, StartPosition, SyncMetadata, Topic, TopicKind, TopicName, TopicPermission, TopicSettings,
+    TransactionId, Trim, TrimTopic, UpdateGroup, UpdateTopic, User, UserName, UserQuota, UserSecret,
 };
 use mainstay_record::{LogIndex, RecordId, Timestamp};
 use proptest::collection::vec;
@@ -308,6 +312,80 @@ fn resend() -> impl Strategy<Value = Command> {
     })
 }
 
+fn rates() -> impl Strategy<Value = RateLimits> {
+    any::<[u64; 4]>().prop_map(|rates| {
+        let [messages_in, bytes_in, messages_out, bytes_out] = rates.map(NonZeroU64::new);
+        RateLimits { messages_in, bytes_in, messages_out, bytes_out }
+    })
+}
+
+/// The commands and the fields of [`FeatureLevel::CHANGES`].
+fn change_in_place() -> impl Strategy<Value = Command> {
+    let permission = || prop::sample::select(&[TopicPermission::ReadOnly, TopicPermission::WriteOnly][..]);
+    let fields =
+        (option::of(topic_kind()), option::of(queue_count()), option::of(permission()), option::of(rates()));
+    let topic = (topic_name(), fields, any::<[Option<Option<u64>>; 2]>()).prop_map(
+        |(name, (kind, queues, permission, quota), [max_age_ms, max_bytes])| {
+            Command::UpdateTopic(UpdateTopic { name, kind, queues, permission, max_age_ms, max_bytes, quota })
+        },
+    );
+    let group =
+        (create_group(), any::<[Option<bool>; 2]>()).prop_map(|(like, [is_paused, rejects_broadcasting])| {
+            let (start, order) = (is_paused.map(|_| like.start), rejects_broadcasting.map(|_| like.order));
+            let (name, max_attempts, retry) = (like.name, Some(like.max_attempts), Some(like.retry));
+            Command::UpdateGroup(UpdateGroup {
+                name,
+                start,
+                order,
+                max_attempts,
+                retry,
+                is_paused,
+                rejects_broadcasting,
+            })
+        });
+    let create = (
+        topic_name(),
+        queue_count(),
+        permission(),
+        rates(),
+        any::<[Option<u64>; 2]>(),
+        option::of(user_name()),
+    )
+        .prop_map(|(name, queues, permission, quota, [max_age_ms, max_bytes], owner)| {
+            let settings =
+                TopicSettings { permission, retention: RetentionPolicy { max_age_ms, max_bytes }, quota };
+            Command::CreateTopic(CreateTopic { name, kind: TopicKind::Mixed, queues, settings, owner })
+        });
+    let user = (user_name(), option::of(rights()), rates(), any::<[u32; 3]>()).prop_map(
+        |(name, rights, rates, counts)| {
+            let [connections, topics, groups] = counts.map(NonZeroU32::new);
+            let quota = Some(UserQuota { rates, connections, topics, groups });
+            Command::ChangeUser(ChangeUser { name, secret: None, rights, quota })
+        },
+    );
+    let skip = (group_name(), topic_name(), any::<(u32, u64)>()).prop_map(|(group, topic, (id, offset))| {
+        Command::Skip(Skip {
+            group,
+            queue: TopicQueue { topic, id: QueueId(id) },
+            offset: QueueOffset(offset),
+        })
+    });
+    let trim = any::<[u64; 3]>().prop_map(|[topic, expired, consumed]| {
+        Command::TrimTopic(TrimTopic {
+            topic: Revision(topic),
+            expired: LogIndex(expired),
+            consumed: LogIndex(consumed),
+        })
+    });
+    let readable = (any::<u64>(), queue_count())
+        .prop_map(|(topic, queues)| Command::SetReadable(SetReadable { topic: Revision(topic), queues }));
+    let purge = topic_name().prop_map(|name| Command::PurgeTopic(PurgeTopic { name }));
+    prop_oneof![topic, group, create, user, skip, trim, readable, purge].prop_map(|command| {
+        assert!(command.needs_changes(), "{command:?}");
+        command
+    })
+}
+
 fn command() -> impl Strategy<Value = Command> {
     let create_topic = (topic_name(), topic_kind(), queue_count())
         .prop_map(|(name, kind, queues)| Command::CreateTopic(CreateTopic::new(name, kind, queues)));
@@ -371,6 +449,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => any::<u64>().prop_map(|index| Command::TrimConsumed(Trim { through: LogIndex(index) })),
         2 => copy(),
         1 => resend(),
+        6 => change_in_place(),
     ]
 }
 

@@ -1,13 +1,14 @@
 //! Applying metadata changes has the same result as replacing all of the metadata.
 
 use mainstay_messaging::{
-    ChangeUser, Command, CreateTopic, CreateUser, DeleteGroup, DeleteTopic, DeleteUser, MessageKind,
-    Metadata, MetadataChanges, Outcome, Publish, QueueCount, Receive, Refusal, ReleaseDue, Rights,
-    StartPosition, SyncMetadata, TopicKind, UserName, UserSecret,
+    ChangeUser, Command, CreateTopic, CreateUser, DeleteGroup, DeleteTopic, DeleteUser, DeliveryOrder,
+    MessageKind, Metadata, MetadataChanges, Outcome, Publish, QueueCount, Receive, Refusal, ReleaseDue,
+    Rights, StartPosition, SyncMetadata, TopicKind, UpdateGroup, UpdateTopic, UserName, UserSecret,
 };
 use mainstay_record::Timestamp;
 
 use crate::log::{Log, create_group, group, message, receive, topic};
+use crate::updates::upgraded;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -26,8 +27,9 @@ impl Dice {
 }
 
 /// A command that changes the metadata if the name exists, or does not exist.
-fn metadata_command(dice: &mut Dice) -> Command {
-    let (what, name) = (dice.roll(7), dice.name());
+fn metadata_command(dice: &mut Dice, with_updates: bool) -> Command {
+    let sides = if with_updates { 10 } else { 7 };
+    let (what, name) = (dice.roll(sides), dice.name());
     let user = UserName::new(name).unwrap();
     match what {
         0 => {
@@ -51,7 +53,15 @@ fn metadata_command(dice: &mut Dice) -> Command {
             let secret = UserSecret::new(&format!("secret-{}", dice.roll(100))).unwrap();
             Command::ChangeUser(ChangeUser { name: user, secret: Some(secret), rights: None, quota: None })
         }
-        _ => Command::DeleteUser(DeleteUser { name: user }),
+        6 => Command::DeleteUser(DeleteUser { name: user }),
+        7 => {
+            let order = Some(if dice.roll(2) == 0 { DeliveryOrder::Fifo } else { DeliveryOrder::Concurrent });
+            Command::UpdateGroup(UpdateGroup { order, ..UpdateGroup::of(group(name)) })
+        }
+        _ => {
+            let queues = QueueCount::new(2 + dice.roll(6) as u32).ok();
+            Command::UpdateTopic(UpdateTopic { queues, ..UpdateTopic::of(topic(name)) })
+        }
     }
 }
 
@@ -83,17 +93,18 @@ fn changes(old: &Metadata, new: &Metadata) -> Command {
 
 #[test]
 fn changes_have_the_same_result_as_a_full_sync() {
-    for seed in 0..40 {
+    for seed in 0..80 {
         println!("seed {seed}");
         let mut dice = Dice(seed);
-        let mut first = Log::empty(0, 2);
-        let (mut by_whole, mut by_changes) = (Log::empty(1, 2), Log::empty(1, 2));
+        let with_updates = seed >= 40;
+        let log = |group| if with_updates { upgraded(Log::empty(group, 2)) } else { Log::empty(group, 2) };
+        let (mut first, mut by_whole, mut by_changes) = (log(0), log(1), log(1));
         for round in 0..40 {
             let before = first.state.clone();
             let old = by_changes.state.metadata();
             let (mut made, enough) = (0, 1 + dice.roll(4));
             while made < enough || first.state.metadata().version <= old.version {
-                first.apply(metadata_command(&mut dice));
+                first.apply(metadata_command(&mut dice, with_updates));
                 first.wait(1);
                 made += 1;
             }

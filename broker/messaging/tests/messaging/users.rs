@@ -48,7 +48,10 @@ fn repeated_creation_succeeds_only_with_equal_settings() {
         CreateUser { rights: Rights::Admin, ..create("ann") },
     ] {
         let Outcome::Refused(refusal) = log.apply(Command::CreateUser(other)) else { panic!() };
-        assert_eq!(refusal.to_string(), "user 'ann' exists with another secret or other rights");
+        assert_eq!(
+            refusal.to_string(),
+            "user 'ann' exists with another secret, other rights or another quota"
+        );
     }
     assert_eq!(log.state.metadata_version(), version, "nothing has changed");
 }

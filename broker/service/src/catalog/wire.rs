@@ -128,7 +128,8 @@ pub fn topic_to_wire(topic: &Topic) -> control::Topic {
         r#type: kind_to_wire(topic.kind).into(),
         queues: topic.queues.get(),
         revision: topic.revision.0,
-        permission: settings::permission_to_wire(topic.settings.permission).into(),
+        permission: settings::unless_default(&topic.settings.permission)
+            .map_or(0, |permission| settings::permission_to_wire(*permission).into()),
         retention_ms: topic.settings.retention.max_age_ms.unwrap_or(0),
         retention_bytes: topic.settings.retention.max_bytes.unwrap_or(0),
         quota: settings::unless_default(&topic.settings.quota).map(settings::rates_to_wire),

@@ -16,6 +16,9 @@ use crate::view::{Delivered, GroupView, StoredCopy, TopicView};
 /// Identifies a receive: the number of the history, and the number of the call in it.
 pub(super) type ReceiveId = Option<(usize, usize)>;
 
+/// The messages of one message group in one queue.
+type Run<'a> = (&'a str, Option<&'a str>);
+
 /// Deliveries, by message id and receive, that need not count as an attempt.
 pub(super) type Uncounted<'a> = BTreeSet<(&'a str, ReceiveId)>;
 
@@ -28,12 +31,12 @@ pub(super) fn uncounted<'a>(
     copies: &[StoredCopy<'a>],
     options: &Options,
 ) -> Uncounted<'a> {
-    let mut heads: BTreeMap<(&str, ReceiveId), u64> = BTreeMap::new();
-    let mut first_dead_letters: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut heads: BTreeMap<(Run<'_>, ReceiveId), u64> = BTreeMap::new();
+    let mut first_dead_letters: BTreeMap<Run<'_>, u64> = BTreeMap::new();
     let grouped_deliveries = || {
         group.deliveries.iter().filter_map(|delivered| {
             let id = delivered.delivery.id.as_deref()?;
-            Some((id, message_group_of(view, id)?, delivered))
+            Some((id, (message_group_of(view, id)?, delivered.delivery.position.queue.as_deref()), delivered))
         })
     };
     for (id, message_group, delivered) in grouped_deliveries() {
@@ -47,13 +50,15 @@ pub(super) fn uncounted<'a>(
     }
     let unseen = group.dead_letters.iter().flat_map(|dead_letters| dead_letters.by_id.keys());
     let seen: BTreeSet<&str> = grouped_deliveries().map(|(id, ..)| id).collect();
-    for message_group in unseen.filter(|id| !seen.contains(*id)).filter_map(|id| message_group_of(view, id)) {
-        first_dead_letters.insert(message_group, 0);
-    }
-    let is_uncounted = |(id, message_group, delivered): (&'a str, &str, &Delivered<'a>)| {
+    let unseen: BTreeSet<&str> =
+        unseen.filter(|id| !seen.contains(*id)).filter_map(|id| message_group_of(view, id)).collect();
+    first_dead_letters.extend(
+        grouped_deliveries().filter(|(_, run, _)| unseen.contains(run.0)).map(|(_, run, _)| (run, 0)),
+    );
+    let is_uncounted = |(id, message_group, delivered): (&'a str, Run<'a>, &Delivered<'a>)| {
         let offset = delivered.delivery.position.offset;
         let after_head = heads.get(&(message_group, delivered.receive_id)).is_some_and(|head| *head < offset);
-        let after_dead_letter = first_dead_letters.get(message_group).is_some_and(|first| *first < offset);
+        let after_dead_letter = first_dead_letters.get(&message_group).is_some_and(|first| *first < offset);
         (after_head || after_dead_letter || !delivered.is_complete).then_some((id, delivered.receive_id))
     };
     grouped_deliveries().filter_map(is_uncounted).chain(after_expiry(view, group, copies, options)).collect()
@@ -89,63 +94,72 @@ pub(super) fn message_group_of<'a>(view: &TopicView<'a>, id: &str) -> Option<&'a
     }
 }
 
-/// The messages of a message group by offset.
+/// The messages of a message group by queue and offset. The queue is `None` if the group has only one.
 #[derive(Default)]
 struct MessageGroup<'a> {
     queues: BTreeSet<&'a str>,
-    messages: BTreeMap<u64, &'a str>,
+    messages: BTreeMap<Option<&'a str>, BTreeMap<u64, &'a str>>,
 }
 
 pub(super) fn check(view: &TopicView<'_>, options: &Options, report: &mut Report) {
     if !options.keeps_progress() {
         return;
     }
-    let message_groups = message_groups(view);
-    for (name, message_group) in &message_groups {
-        if message_group.queues.len() > 1 {
-            report.violations.push(Violation::MessageGroupSplit {
-                message_group: (*name).to_owned(),
-                queues: message_group.queues.iter().map(|queue| (*queue).to_owned()).collect(),
-            });
-        }
+    let mut message_groups = message_groups(view, options);
+    for (name, message_group) in
+        message_groups.extract_if(.., |_, group| group.queues.len() > 1 && !options.queues_may_change)
+    {
+        report.violations.push(Violation::MessageGroupSplit {
+            message_group: name.to_owned(),
+            queues: message_group.queues.iter().map(|queue| (*queue).to_owned()).collect(),
+        });
     }
     for (name, group) in view.groups.iter().filter(|(_, group)| group.is_ordered) {
         let mut copies: BTreeMap<(&str, u64), StoredCopy<'_>> = BTreeMap::new();
         for copy in group.copies() {
             copies.insert((copy.id, copy.position.offset), copy);
         }
-        for (name_of_group, message_group) in
-            message_groups.iter().filter(|(_, message_group)| message_group.queues.len() <= 1)
-        {
+        for (name_of_group, message_group) in &message_groups {
             let rules = OrderRules { view, name, group, options, message_group: name_of_group };
-            let messages = message_group
+            let queues: Vec<Vec<OrderedMessage<'_, '_>>> = message_group
                 .messages
-                .iter()
-                .map(|(offset, id)| rules.message(id, copies.get(&(*id, *offset))));
-            let messages: Vec<OrderedMessage<'_, '_>> = messages.collect();
-            let found = rules.out_of_order(&messages);
-            // A delivery out of order often means a second holder, too. One violation is enough.
-            let found =
-                if found.is_empty() { rules.two_holders(&messages).into_iter().collect() } else { found };
-            report.violations.extend(found);
+                .values()
+                .map(|messages| {
+                    messages
+                        .iter()
+                        .map(|(offset, id)| rules.message(id, copies.get(&(*id, *offset))))
+                        .collect()
+                })
+                .collect();
+            for messages in &queues {
+                let found = rules.out_of_order(messages);
+                // A delivery out of order often means a second holder, too. One violation is enough.
+                let found =
+                    if found.is_empty() { rules.two_holders(messages).into_iter().collect() } else { found };
+                report.violations.extend(found);
+            }
+            report.violations.extend(rules.overtaken_across(&queues));
         }
     }
 }
 
 /// All message groups, with the messages that are known to be in the queues.
-fn message_groups<'a>(view: &TopicView<'a>) -> BTreeMap<&'a str, MessageGroup<'a>> {
+fn message_groups<'a>(view: &TopicView<'a>, options: &Options) -> BTreeMap<&'a str, MessageGroup<'a>> {
     let mut message_groups: BTreeMap<&str, MessageGroup<'_>> = BTreeMap::new();
     for delivered in view.groups.values().flat_map(|group| &group.deliveries) {
         let Some(id) = delivered.delivery.id.as_deref() else { continue };
         let Some(name) = message_group_of(view, id) else { continue };
-        let message_group = message_groups.entry(name).or_default();
-        message_group.queues.extend(delivered.delivery.position.queue.as_deref());
-        message_group.messages.insert(delivered.delivery.position.offset, id);
+        let (message_group, position) =
+            (message_groups.entry(name).or_default(), &delivered.delivery.position);
+        message_group.queues.extend(position.queue.as_deref());
+        let queue = position.queue.as_deref().filter(|_| options.queues_may_change);
+        message_group.messages.entry(queue).or_default().insert(position.offset, id);
     }
-    for (id, sent) in &view.sends {
+    // A receipt does not name the queue.
+    for (id, sent) in view.sends.iter().filter(|_| !options.queues_may_change) {
         let offset = sent.send.outcome.ok().and_then(|receipt| receipt.offset);
         if let (Some(name), Some(offset)) = (message_group_of(view, id), offset) {
-            message_groups.entry(name).or_default().messages.insert(offset, id);
+            message_groups.entry(name).or_default().messages.entry(None).or_default().insert(offset, id);
         }
     }
     message_groups
@@ -222,13 +236,7 @@ impl OrderRules<'_> {
                 let earlier = &messages[..number];
                 let skipped = earlier.iter().rev().find(|earlier| is_too_early(delivered, earlier));
                 if let Some(skipped) = skipped.filter(|skipped| reported.insert(skipped.id)) {
-                    found.push(Violation::OutOfOrder {
-                        group: self.name.to_owned(),
-                        message_group: self.message_group.to_owned(),
-                        earlier: skipped.id.to_owned(),
-                        later: message.id.to_owned(),
-                        attempt: delivered.delivery.attempt,
-                    });
+                    found.push(self.overtaken(skipped, message, delivered));
                 }
             }
             latest_settled = match (latest_settled, message.settled) {
@@ -239,6 +247,47 @@ impl OrderRules<'_> {
             last_call = calls.map(|call| call.invoked).fold(last_call, Moment::max);
         }
         found
+    }
+
+    /// Finds a message that was delivered too early for one in another queue, which was acknowledged before it was sent.
+    fn overtaken_across(&self, queues: &[Vec<OrderedMessage<'_, '_>>]) -> Option<Violation> {
+        let is_sent_before = |earlier: &str, later: &str| {
+            self.view.sends.get(earlier).zip(self.view.sends.get(later)).is_some_and(|(first, second)| {
+                let acknowledged = first.send.outcome.ok().and(first.send.call.completed);
+                first.clock == second.clock
+                    && acknowledged.is_some_and(|at| at < second.send.call.invoked)
+                    && !self.view.may_be_stored_twice(earlier, self.options)
+            })
+        };
+        let all = || {
+            queues
+                .iter()
+                .enumerate()
+                .flat_map(|(queue, messages)| messages.iter().map(move |one| (queue, one)))
+        };
+        all().filter(|_| queues.len() > 1).find_map(|(queue, later)| {
+            let mut others =
+                all().filter(|(other, earlier)| *other != queue && is_sent_before(earlier.id, later.id));
+            others.find_map(|(_, earlier)| {
+                let delivered = later.deliveries.iter().find(|delivered| is_too_early(delivered, earlier))?;
+                Some(self.overtaken(earlier, later, delivered))
+            })
+        })
+    }
+
+    fn overtaken(
+        &self,
+        earlier: &OrderedMessage<'_, '_>,
+        later: &OrderedMessage<'_, '_>,
+        delivered: &Delivered<'_>,
+    ) -> Violation {
+        Violation::OutOfOrder {
+            group: self.name.to_owned(),
+            message_group: self.message_group.to_owned(),
+            earlier: earlier.id.to_owned(),
+            later: later.id.to_owned(),
+            attempt: delivered.delivery.attempt,
+        }
     }
 
     /// Finds a consumer that received a message of the group while another consumer held one.

@@ -390,3 +390,22 @@ fn a_truncated_tail_may_contain_progress() {
     let durability = Durability::TailMayBeTruncated { quarantined: BTreeSet::new() };
     assert_clean(&check_with(&scenario.histories(), &Options { durability, ..Options::default() }));
 }
+
+#[test]
+fn the_order_of_the_sends_counts_between_the_queues_of_a_changed_topic() {
+    // c is in a new queue, and is delivered together with the others or after their acknowledgements.
+    let judge = |is_early: bool| {
+        let scenario = ordered(|s| {
+            together(s);
+            s.consumer.deliveries.pop();
+            acknowledge(s, &[("a", 0, 1), ("b", 1, 1)], 5 * SECOND);
+            let at = if is_early { 3 * SECOND } else { 6 * SECOND };
+            s.consumer.receives.push(receive(at, at + 10 * MILLISECOND));
+            s.consumer.deliveries.push(delivery("c", queue_position("new", 2), 1, at + MILLISECOND, 1));
+            s.consumer.acks.push(ack("c", queue_position("new", 2), 1, 7 * SECOND));
+        });
+        check_with(&scenario.histories(), &Options { queues_may_change: true, ..Options::default() })
+    };
+    assert_clean(&judge(false));
+    assert!(matches!(&judge(true).violations[..], [Violation::OutOfOrder { later, .. }] if later == "c"));
+}

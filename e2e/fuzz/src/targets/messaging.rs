@@ -1,13 +1,14 @@
 //! Commands in records of the log, the messaging state that they create, and its snapshots.
 
 use bytes::{Bytes, BytesMut};
+use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::{
     Ack, ChangeInvisible, Check, Command, CopyForward, CreateGroup, CreateTopic, CreateUser, DeadLetter,
     Decision, DeleteGroup, DeleteTopic, DeliveryOrder, Encoding, EndTransaction, FeatureLevel, Filter,
     FilterResults, GroupName, MessageKind, MessageRecord, NoteChecks, Outcome, Publish, PublishTarget,
-    QueueCount, QueueId, QueueOffset, QueueSelection, RaiseFeatures, RaiseVersion, Recall, Receive,
-    ReleaseDue, ResetGroup, ResetTo, Restore, RetryPolicy, Rights, SetOffset, StartPosition, State,
-    SyncMetadata, TopicKind, TopicName, Trim, UserName, UserSecret,
+    PurgeTopic, QueueCount, QueueId, QueueOffset, QueueSelection, RaiseFeatures, RaiseVersion, Recall,
+    Receive, ReleaseDue, ResetGroup, ResetTo, Restore, RetryPolicy, Rights, SetOffset, Skip, StartPosition,
+    State, SyncMetadata, TopicKind, TopicName, Trim, UpdateGroup, UpdateTopic, UserName, UserSecret,
 };
 use mainstay_record::{GroupId, LogIndex, RecordId, Timestamp};
 
@@ -377,11 +378,25 @@ fn changes(recorder: &mut Recorder) {
     }
     recorder.apply(Command::RaiseVersion(RaiseVersion { epoch: 3 }));
     recorder.apply(Command::RaiseFeatures(RaiseFeatures { to: FeatureLevel::LATEST }));
+    updates(recorder);
     recorder.apply(Command::TrimConsumed(Trim { through: LogIndex(3) }));
     recorder.apply(Command::Trim(Trim { through: LogIndex(4) }));
     copies(recorder);
     recorder.apply(Command::DeleteGroup(DeleteGroup { name: group("in-line"), with_dead_letters: true }));
     recorder.apply(Command::DeleteTopic(DeleteTopic { name: name("ranked") }));
+}
+
+fn updates(recorder: &mut Recorder) {
+    let (queues, max_bytes) = (QueueCount::new(3).ok(), Some(Some(1)));
+    recorder.apply(Command::UpdateTopic(UpdateTopic { queues, max_bytes, ..UpdateTopic::of(name(TOPIC)) }));
+    recorder.apply(Command::UpdateGroup(UpdateGroup {
+        order: Some(DeliveryOrder::Fifo),
+        ..UpdateGroup::of(group(GROUP))
+    }));
+    recorder.publish(TOPIC, 2, MessageKind::Normal, None);
+    let queue = TopicQueue { topic: name(TOPIC), id: QueueId(2) };
+    recorder.apply(Command::Skip(Skip { group: group(GROUP), queue, offset: QueueOffset(0) }));
+    recorder.apply(Command::PurgeTopic(PurgeTopic { name: name("ranked") }));
 }
 
 /// Copies forward every message that the state still retains.

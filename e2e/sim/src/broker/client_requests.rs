@@ -7,7 +7,8 @@ use mainstay_consensus::Moment;
 use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::SqlExpression;
 use mainstay_messaging::{
-    Command, Delivery, DeliveryOrder, Filter, GroupName, Outcome, QueueOffset, Receive, TopicName,
+    Command, Delivery, DeliveryOrder, Filter, GroupName, MessageKind, Outcome, QueueId, QueueOffset, Receive,
+    TopicName,
 };
 use mainstay_record::RecordId;
 use mainstay_replica::{
@@ -80,9 +81,25 @@ impl Broker {
             self.client_requests.polls.push(((id, receive.group.clone(), receive.topic.clone()), answer));
             self.send(ReplicaInput::Receive(Poll { receive, property_filter, deadline, reply }));
         } else {
-            let answer = self.propose(command, TIMEOUT);
+            let answer = self.propose(self.placed(command, id, context.plan), TIMEOUT);
             self.client_requests.proposals.push((id, answer));
         }
+    }
+
+    /// Producers know a topic as it was created. For an updated one, the broker chooses the queue by the metadata that
+    /// it has applied, which may change again before the message is in the log.
+    fn placed(&self, mut command: Command, request: RequestId, plan: &Plan) -> Command {
+        let metadata = self.reader.metadata.load();
+        if let Command::Publish(message) = &mut command
+            && let Some(topic) =
+                metadata.topic(message.topic.as_str()).filter(|topic| topic.history.is_some())
+        {
+            message.queue = match &message.kind {
+                MessageKind::Fifo { message_group } => topic.queue_for(message_group, plan.groups).1,
+                _ => topic.writable_queue(QueueId(request.0 as u32), plan.group, plan.groups),
+            };
+        }
+        command
     }
 
     fn pull(&self, group: &GroupName, queue: &TopicQueue, now: Moment) -> Reply {

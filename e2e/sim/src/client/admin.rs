@@ -1,6 +1,7 @@
 //! Creates topics and consumer groups. It repeats that, because a forced promotion may truncate their creation.
 //!
-//! With several broker groups, it also creates and deletes other topics, consumer groups and users all the time.
+//! With several broker groups, it also creates and deletes other topics, consumer groups and users all the time. In some
+//! plans, each round goes on with [`changes`].
 
 use mainstay_messaging::{
     Command, CreateGroup, CreateTopic, CreateUser, DeleteGroup, DeleteTopic, DeleteUser, QueueCount, Rights,
@@ -8,18 +9,23 @@ use mainstay_messaging::{
 };
 
 use super::groups::Group;
-use super::{ClientContext, ClientInput, Connection, PAUSE, group, topic, topic_name};
+use super::{ClientContext, ClientInput, Connection, PAUSE, changes, group, topic, topic_name};
 use crate::plan::Plan;
 use crate::time::SECOND;
 use crate::wire::Reply;
 
 /// Pause between two rounds.
 const ROUND_PAUSE: u64 = 3 * SECOND;
+/// Longest time between two changes.
+const CHANGE_PAUSE: u64 = SECOND / 2;
 
 #[derive(Debug)]
 pub(crate) struct Admin {
     connection: Connection,
+    groups: Vec<Group>,
     commands: Vec<Command>,
+    /// The number of commands that every round has. The changes of this round follow them.
+    repeated: usize,
     at: usize,
     pub(crate) stopped: bool,
 }
@@ -39,7 +45,14 @@ impl Admin {
             let between = first.iter().map(|(_, delete)| delete).chain(last.iter().map(|(create, _)| create));
             commands = during.cloned().chain(commands).chain(between.cloned()).collect();
         }
-        Self { connection: Connection::default(), commands, at: 0, stopped: false }
+        Self {
+            connection: Connection::default(),
+            groups: groups.to_vec(),
+            repeated: commands.len(),
+            commands,
+            at: 0,
+            stopped: false,
+        }
     }
 
     pub(super) fn take(&mut self, input: ClientInput, context: &mut ClientContext<'_>) {
@@ -53,8 +66,16 @@ impl Admin {
         let Some(reply) = self.connection.answer(input, context) else { return };
         let mut pause = PAUSE;
         if matches!(reply, Some(Reply::Done(_))) {
+            if self.at + 1 == self.repeated && context.plan.changes {
+                self.commands.truncate(self.repeated);
+                self.commands.extend(changes::round(&self.groups, context));
+            }
             self.at = (self.at + 1) % self.commands.len();
-            pause = if self.at == 0 { ROUND_PAUSE } else { 0 };
+            pause = match self.at {
+                0 => ROUND_PAUSE,
+                at if at > self.repeated => context.rng.below(CHANGE_PAUSE),
+                _ => 0,
+            };
         }
         context.effects.push(super::ClientEffect::Wake { after: pause });
     }

@@ -7,8 +7,10 @@ use super::{group, topic_name};
 
 /// Short delays, so that a message can reach its last attempt within a run.
 const RETRY_DELAYS_MS: [u64; 3] = [100, 400, 1000];
+/// The consumer group that reads all messages of the topics without message groups.
+pub(super) const READERS: &str = "readers";
 /// The consumers of all dead-letter queues. Their own messages never become dead letters.
-const DEAD_LETTER_READERS: Group =
+pub(super) const DEAD_LETTER_READERS: Group =
     Group { name: "triage-team", tag: None, order: Order::Concurrent, consumers: 1, max_attempts: u32::MAX };
 
 /// A consumer group.
@@ -51,7 +53,7 @@ impl Group {
 
 /// The subscriptions to topics of these types, and to the dead-letter queues of their consumer groups.
 pub(crate) fn subscriptions(topics: &[TopicKind], max_attempts: u32) -> Vec<Subscribed> {
-    let readers = Group { name: "readers", tag: None, order: Order::Concurrent, consumers: 2, max_attempts };
+    let readers = Group { name: READERS, tag: None, order: Order::Concurrent, consumers: 2, max_attempts };
     let orderly = Group { name: "orderly", order: Order::Fifo, ..readers };
     let painters = Group { name: "painters", tag: Some("red"), consumers: 1, ..readers };
     let mut all = Vec::new();

@@ -51,15 +51,7 @@ pub(super) fn create(
     let name = topic(&topic_name(number));
     let (kind, message_kind, queue) = match topic_kind {
         TopicKind::Fifo => {
-            let topic = Topic {
-                name: name.clone(),
-                kind: topic_kind,
-                queues,
-                revision: Revision(0),
-                history: None,
-                owner: None,
-                settings: Default::default(),
-            };
+            let topic = Topic::new(name.clone(), topic_kind, queues, Revision(0));
             let (message_group, queue) = message_group(&topic, context);
             let kind = Kind::Fifo { message_group: message_group.clone() };
             (kind, MessageKind::Fifo { message_group }, queue)

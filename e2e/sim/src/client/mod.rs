@@ -1,6 +1,7 @@
 //! Simulated clients. They send and receive like real ones, and record a history for the checker.
 
 mod admin;
+mod changes;
 mod classic;
 mod consumer;
 mod groups;
@@ -13,6 +14,7 @@ use mainstay_checker::{History, Moment};
 use mainstay_messaging::{Command, GroupName, TopicName, TransactionId};
 
 pub(crate) use self::admin::Admin;
+pub(crate) use self::changes::are_final;
 pub(crate) use self::classic::ClassicClient;
 pub(crate) use self::consumer::Consumer;
 pub(crate) use self::groups::{Subscribed, groups, subscriptions};

@@ -76,6 +76,9 @@ pub struct Statistics {
     pub recoveries_by_expiry: u64,
     /// Messages that classic consumers sent back.
     pub classic_retries: u64,
+    /// Updates that have changed a topic or a consumer group.
+    pub updates: u64,
+    pub skipped: u64,
 }
 
 impl Statistics {
@@ -125,6 +128,8 @@ impl Statistics {
         self.space_recoveries += other.space_recoveries;
         self.recoveries_by_expiry += other.recoveries_by_expiry;
         self.classic_retries += other.classic_retries;
+        self.updates += other.updates;
+        self.skipped += other.skipped;
     }
 
     /// Counts redeliveries in the history of a consumer.
@@ -148,6 +153,8 @@ impl Statistics {
             Outcome::DeadLettered(Ok(())) => self.dead_letters += 1,
             Outcome::Synced { applied } => self.metadata_syncs += u64::from(*applied),
             Outcome::DueReleased { released, .. } => self.released += u64::from(*released),
+            Outcome::Updated { changed } => self.updates += u64::from(*changed),
+            Outcome::Skipped => self.skipped += 1,
             Outcome::Recalled(Ok(_)) => self.recalled += 1,
             Outcome::TransactionEnded(Ok(_)) => self.ended_transactions += 1,
             _ => {}

@@ -46,6 +46,7 @@ impl Plan {
             topics: vec![TopicKind::Normal; rng.pick(&[1, 2])],
             max_attempts: 17,
             sql_filters: false,
+            changes: false,
             classic_clients: 0,
             producer_gap: rng.pick(&[20, 60, 200, 600]) * MILLI,
             body_factor: rng.pick(&[1, 1, 4, 8]),
@@ -142,9 +143,14 @@ impl Plan {
             plan.draw_flush_window_losses(&mut separate);
             plan.draw_damage(&mut separate);
             plan.draw_slow_api(&mut separate);
+            plan.changes = plan.upgraded_at.is_some() && separate.chance(400);
         }
         match bug {
             Some(Bug::KeepDeletedTopics) => plan.add_group(),
+            Some(Bug::ReplaceUpdated | Bug::ForgetMovedGroups) => {
+                plan.add_group();
+                (plan.topics, plan.upgraded_at, plan.changes) = (vec![TopicKind::Fifo], Some(0), true);
+            }
             Some(Bug::RefuseForEver) => plan.limit_disks(rng),
             _ => {}
         }

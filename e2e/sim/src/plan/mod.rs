@@ -121,6 +121,8 @@ pub(crate) struct Plan {
     /// Consumer groups with a tag filter express it in SQL.
     pub(crate) sql_filters: bool,
     pub(crate) classic_clients: usize,
+    /// The administrator updates topics and consumer groups.
+    pub(crate) changes: bool,
     pub(crate) producer_gap: Time,
     /// A factor for the length of message bodies.
     pub(crate) body_factor: u64,
@@ -190,6 +192,7 @@ impl Plan {
             topics: vec![TopicKind::Normal],
             max_attempts: 17,
             sql_filters: false,
+            changes: false,
             classic_clients: 0,
             producer_gap: rng.pick(&[20, 60]) * MILLI,
             body_factor: 1,
@@ -271,6 +274,13 @@ impl Plan {
             max_attempts: self.max_attempts,
             disk_capacity,
             classic_clients: 0,
+            changes: self.changes,
+            // The group follows updates only after its upgrade.
+            upgraded_at: if self.changes {
+                Some(plan.upgraded_at.unwrap_or(0).min(self.chaos))
+            } else {
+                plan.upgraded_at
+            },
             chaos: self.chaos,
             producer_gap: plan.producer_gap.max(self.producer_gap),
             ..plan

@@ -116,7 +116,14 @@ impl World {
             Durability::Full
         };
         let fifo_redelivery = self.plan.upgraded_at == Some(0);
-        let mut options = Options { durability, expired, stored_once, fifo_redelivery, ..Options::default() };
+        let mut options = Options {
+            durability,
+            expired,
+            stored_once,
+            fifo_redelivery,
+            queues_may_change: self.plan.changes,
+            ..Options::default()
+        };
         if self.plan.faults.contains(&Fault::ClockJump) {
             // Timeouts and the deduplication window are measured with clocks that jump.
             let jumps = std::time::Duration::from_secs(3 * 3600);

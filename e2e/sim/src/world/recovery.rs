@@ -8,7 +8,7 @@ use mainstay_record::{Epoch, GroupId};
 
 use super::{SimEvent, World};
 use crate::broker::Broker;
-use crate::client::Client;
+use crate::client::{Client, are_final};
 use crate::machine::Machine;
 use crate::plan::Fault;
 use crate::time::{MILLI, SECOND, Time};
@@ -95,6 +95,7 @@ impl World {
         self.until(self.now + WRITABLE_TIMEOUT, |world| world.leader().is_some()).await;
         self.await_members().await;
         self.await_mode().await;
+        self.await_final_definitions().await;
         let leader = self.leading_epoch();
         // A leader hands over when it first reads a damaged batch, which may be at any time.
         let may_hand_over = self.leader().is_some_and(|(node, _)| self.machines[node].damaged);
@@ -188,6 +189,17 @@ impl World {
                 self.describe_state()
             );
             self.oracle.violated("mode-follows-the-spec", what);
+        }
+    }
+
+    /// Waits until no topic or consumer group is restricted any more. The metadata group may need every replica first.
+    async fn await_final_definitions(&mut self) {
+        let is_done = |world: &Self| {
+            !world.plan.changes || world.metadata().is_some_and(|metadata| are_final(&metadata))
+        };
+        if !self.until(self.now + REPLACEMENT_TIMEOUT + DRAIN_TIMEOUT, is_done).await {
+            let what = format!("the last update does not arrive: {:?}", self.metadata());
+            self.oracle.violated("updates-take-effect", what);
         }
     }
 

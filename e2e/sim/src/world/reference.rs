@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use mainstay_messaging::{Command, DeliveryStatus, Publish, QueueId, QueueOffset, State};
+use mainstay_messaging::{Command, DeliveryStatus, Outcome, Publish, QueueId, QueueOffset, Skip, State};
 use mainstay_record::{Batch, BatchHeader, BatchKind, LogIndex, RecordId};
 
 use super::World;
@@ -20,7 +20,8 @@ const MAX_PENDING_BATCHES: usize = 64;
 pub(super) struct Reference {
     pub(super) log: Vec<Batch>,
     state: State,
-    /// Messages that retention has deleted before every group received them, because they were old enough.
+    /// Messages that retention has deleted before every group received them, because they were old enough, and
+    /// those that the administrator has purged or skipped.
     pub(super) expired: BTreeSet<String>,
     /// The first batch with unconsumed messages, after each batch of the log.
     unconsumed: Vec<LogIndex>,
@@ -91,11 +92,20 @@ impl Reference {
                 let command = Command::decode(&record).map_err(|error| format!("{}: {error}", header.id))?;
                 let before = match command {
                     Command::Trim(trim) if self.state.trims(trim.through) => Some(self.state.clone()),
-                    Command::TrimConsumed(_) => Some(self.state.clone()),
+                    Command::TrimConsumed(_) | Command::TrimTopic(_) | Command::PurgeTopic(_) => {
+                        Some(self.state.clone())
+                    }
                     _ => None,
                 };
                 let id = RecordId { index: header.id.index, slot };
-                statistics.count(&self.state.apply(id, header.timestamp, &command));
+                let outcome = self.state.apply(id, header.timestamp, &command);
+                statistics.count(&outcome);
+                if let (Command::Skip(Skip { queue, offset, .. }), Outcome::Skipped) = (&command, outcome) {
+                    let record = self.state.locate(queue.topic.as_str(), queue.id, *offset);
+                    self.expired.extend(
+                        record.and_then(|record| self.message(record)).as_ref().map(crate::client::send_id),
+                    );
+                }
                 if let Some(before) = before {
                     self.check_trim(&before, header, &command, max_age_ms, all);
                 }
@@ -125,8 +135,13 @@ impl Reference {
                 let entry = entries.into_iter().find(|entry| {
                     (entry.topic.as_str(), entry.queue, entry.offset) == (topic, queue, offset)
                 });
+                let age = entry.as_ref().map(|entry| header.timestamp.millis_since(entry.since));
                 let groups = entry.map(|entry| entry.groups).unwrap_or_default();
-                if matches!(command, Command::TrimConsumed(_)) {
+                // A topic gets no other retention time than the broker's.
+                let is_young = max_age_ms.is_none() || age <= max_age_ms;
+                if matches!(command, Command::TrimConsumed(_))
+                    || is_young && matches!(command, Command::TrimTopic(_))
+                {
                     is_wrong |= groups.is_empty()
                         || groups.iter().any(|(_, status)| *status != DeliveryStatus::Settled);
                 }

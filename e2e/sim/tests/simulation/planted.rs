@@ -144,3 +144,13 @@ fn a_new_member_without_the_log_is_caught() {
 fn a_lost_log_that_is_not_noticed_is_caught() {
     assert_caught(Kind::Raft, Bug::MissLostLog, 200);
 }
+
+#[test]
+fn an_update_that_deletes_messages_in_another_group_is_caught() {
+    assert_caught_by("history", Kind::Raft, Bug::ReplaceUpdated, 20);
+}
+
+#[test]
+fn a_message_that_overtakes_in_a_new_queue_is_caught() {
+    assert_caught_by("history", Kind::Raft, Bug::ForgetMovedGroups, 30);
+}

@@ -75,6 +75,7 @@ fn check_coverage(statistics: &Statistics, count: u64) {
     // One run in 40 depends on expiry, so a short campaign may have none.
     assert!(statistics.recoveries_by_expiry >= count / 1000, "{statistics:?}");
     assert!(statistics.classic_retries > 0, "{statistics:?}");
+    assert!(statistics.updates > count && statistics.skipped > 0, "{statistics:?}");
     assert!(
         statistics.limited_disks > 0 && statistics.refused_for_space > 0 && statistics.space_recoveries > 0,
         "{statistics:?}"

@@ -281,8 +281,14 @@ impl FifoCursor {
         }
     }
 
-    /// Omits messages that wait for their message group, up to a limited number.
-    pub(crate) fn new_offsets(&self, index: &QueueIndex, now: Timestamp, max: usize) -> Vec<u64> {
+    /// Omits messages that wait for their message group, up to a limited number. Ends where `others` hold one back.
+    pub(crate) fn new_offsets(
+        &self,
+        index: &QueueIndex,
+        others: OtherQueues<'_>,
+        now: Timestamp,
+        max: usize,
+    ) -> Vec<u64> {
         if self.is_full() {
             return Vec::new();
         }
@@ -291,9 +297,11 @@ impl FifoCursor {
         let waits = |message_group: MessageGroup| {
             self.locked_groups.get(&message_group).is_some_and(|locked| !is_due(locked.due, now))
         };
-        let new_offsets = (next..index.end().min(next.saturating_add(reach))).filter(|offset| {
-            !index.get(*offset).and_then(|message| message.message_group).is_some_and(waits)
-        });
+        let new_offsets = (next..index.end().min(next.saturating_add(reach)))
+            .take_while(|offset| !index.get(*offset).is_some_and(|message| others.hold_back(&message)))
+            .filter(|offset| {
+                !index.get(*offset).and_then(|message| message.message_group).is_some_and(waits)
+            });
         new_offsets.take(max).collect()
     }
 

@@ -165,7 +165,11 @@ impl FifoCursor {
                 break;
             }
             let waits = message.message_group.is_some_and(|message_group| {
-                receive.received.failed.contains(&message_group)
+                // A message group that has failed in another queue is not locked here, so nothing would come back
+                // for a message that waits.
+                let may_wait =
+                    self.locked_groups.contains_key(&message_group) || !context.features.fails_per_queue();
+                may_wait && receive.received.failed.contains(&message_group)
                     || !self.may_follow(message_group, offset, receive)
             });
             if waits || self.deliver_first_time(offset, receive) {
