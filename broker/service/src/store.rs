@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use mainstay_messaging::classic::TopicQueue;
-use mainstay_messaging::{Command, Outcome, QueueId, QueueOffset, State, TopicName};
+use mainstay_messaging::{Command, Outcome, QueueId, QueueOffset, Refusal, State, TopicName};
 use mainstay_node::host::GroupHandle;
 use mainstay_record::{GroupId, Timestamp};
 
@@ -58,6 +58,12 @@ impl Store {
 
     pub(crate) fn require_serving(&self) -> Result<()> {
         if self.replica.view().serving { Ok(()) } else { Err(Error::not_leader()) }
+    }
+
+    /// Rejects a read of a write-only topic that does not pass through the log.
+    pub(crate) fn require_readable(&self, topic: &TopicName) -> Result<()> {
+        let refusal = self.replica.metadata().topic(topic.as_str()).and_then(Refusal::of_reading);
+        refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 
     /// The broker group of this broker.

@@ -198,6 +198,7 @@ impl Deliveries {
         queues: QueueSelection,
         max: usize,
     ) -> Result<Peeked> {
+        self.store.require_readable(&topic)?;
         let (max, filter, by) = (batch_size(max), Filter::All, String::new());
         let receive =
             Receive { group, topic, queues, max: max as u32, filter, invisible_ms: 0, attempt_id: None, by };

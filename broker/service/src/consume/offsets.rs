@@ -17,6 +17,7 @@ use tokio::time::timeout_at;
 use super::filter::MessageFilter;
 use super::members::Members;
 use crate::error::{Error, Reason, Result};
+use crate::quota::{Quotas, ReadTurn};
 use crate::store::Store;
 
 /// Messages that one scan finds at most, including those that the filter will reject.
@@ -28,6 +29,7 @@ const HELD_PAUSE: Duration = Duration::from_millis(250);
 pub struct Offsets {
     store: Store,
     members: Members,
+    quotas: Quotas,
     readers: Mutex<Readers>,
 }
 
@@ -50,11 +52,15 @@ pub struct PullRequest<'a> {
     pub from: QueueOffset,
     pub filter: &'a MessageFilter,
     pub max: usize,
+    /// The user whose quota applies.
+    pub user: Option<&'a str>,
+    /// The end of the wait for a quota.
+    pub until: Instant,
 }
 
 impl Offsets {
-    pub(crate) fn new(store: Store, members: Members) -> Self {
-        Self { store, members, readers: Mutex::default() }
+    pub(crate) fn new(store: Store, members: Members, quotas: Quotas) -> Self {
+        Self { store, members, quotas, readers: Mutex::default() }
     }
 
     pub async fn position(&self, queue: TopicQueue, position: Position) -> Result<QueueOffset> {
@@ -94,9 +100,13 @@ impl Offsets {
         let _ = timeout_at(until.into(), self.store.replica.hold_pull(queue.clone(), pulled.next)).await;
     }
 
-    fn require_readable(&self, queue: &TopicQueue) -> Result<()> {
-        let refusal = self.store.replica.metadata().topic(queue.topic.as_str()).and_then(Refusal::of_reading);
-        refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+    /// Waits until the quotas allow some of the `found` messages. `None` if there are none, or no quota applies. After
+    /// a turn the caller has to look again, because the queue may have changed during the wait.
+    async fn wait_for_turn(&self, request: &PullRequest<'_>, found: &Pulled) -> Result<Option<ReadTurn>> {
+        match found.messages.len().min(request.max) {
+            0 => Ok(None),
+            wanted => self.quotas.admit_read(request.user, &request.queue.topic, wanted, request.until).await,
+        }
     }
 
     async fn bounds(&self, group: Option<GroupName>, queue: TopicQueue) -> Result<OffsetBounds> {
@@ -165,9 +175,11 @@ impl Offsets {
         commit: Option<QueueOffset>,
         deadline: Instant,
     ) -> Result<(Pulled, Verdict)> {
-        let (reader, from, max) = ((reader, request.group), request.from, request.max);
-        self.require_readable(request.queue)?;
+        let (reader, from) = ((reader, request.group), request.from);
+        self.store.require_readable(&request.queue.topic)?;
+        let mut turn: Option<ReadTurn> = None;
         loop {
+            let max = turn.as_ref().map_or(request.max, |turn| turn.max);
             let (group, queue, tags) = (request.group.clone(), request.queue.clone(), request.filter.tags());
             let found = self.store.read_at(move |state, now| {
                 let bounds = state.offset_bounds(Some(group.as_str()), &queue, now)?;
@@ -175,6 +187,12 @@ impl Offsets {
             });
             let (pulled, bounds) = found.await?.ok_or_else(Error::queue_not_found)?;
             let verdict = self.readers.lock().pull(&reader, &bounds, from, commit);
+            if verdict == Verdict::Valid && turn.is_none() {
+                turn = self.wait_for_turn(request, &pulled).await?;
+                if turn.is_some() {
+                    continue;
+                }
+            }
             match verdict {
                 Verdict::Valid => self.readers.lock().advance(&reader, &bounds, pulled.next),
                 Verdict::Resumes => {
@@ -225,11 +243,21 @@ impl Offsets {
 
     /// Finds the next messages, unfiltered. An offset before the start of the queue means its start.
     pub async fn scan(&self, request: &PullRequest<'_>) -> Result<Pulled> {
-        self.require_readable(request.queue)?;
+        let found = self.find(request, MAX_SCANNED).await?;
+        match self.wait_for_turn(request, &found).await? {
+            Some(turn) => {
+                self.find(request, if turn.max < request.max { turn.max } else { MAX_SCANNED }).await
+            }
+            None => Ok(found),
+        }
+    }
+
+    async fn find(&self, request: &PullRequest<'_>, max: usize) -> Result<Pulled> {
+        self.store.require_readable(&request.queue.topic)?;
         let (group, queue, from) = (request.group.clone(), request.queue.clone(), request.from);
         let found = self.store.read(move |state| {
             let start = state.queue_range(queue.topic.as_str(), queue.id)?.start;
-            state.pull_for(&group, &queue, from.max(start), &Filter::All, MAX_SCANNED)
+            state.pull_for(&group, &queue, from.max(start), &Filter::All, max)
         });
         let pulled = found.await?.ok_or_else(Error::queue_not_found)?;
         if from > pulled.range.end {
