@@ -21,6 +21,9 @@ use tonic::{Request, Status};
 /// How long a broker may take to accept a connection, or to answer a call about messages.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Explains why settings that were read back differ from those of a request that has succeeded.
+pub(crate) const IGNORED: &str = "a broker of an older version has ignored the request's new fields; set them once all brokers are upgraded";
+
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Target {

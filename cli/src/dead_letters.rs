@@ -1,19 +1,21 @@
 //! `mainstay dlq …`: messages that a consumer group could not consume.
 
+use std::error::Error;
+use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 
 use clap::Subcommand;
 use mainstay_proto::control::resend_dead_letters_response::Content;
 use mainstay_proto::control::{
-    DeadLetters, ListDeadLettersRequest, PeekMessagesRequest, PeekedMessage, ResendDeadLettersRequest,
-    ResendDeadLettersResponse, ResendSummary, ResentMessage,
+    DeadLetters, ListDeadLettersRequest, PeekMessagesRequest, PeekedMessage, QueuePlace,
+    ReportMetadataRequest, ResendDeadLettersRequest, ResendDeadLettersResponse, ResendSummary, ResentMessage,
 };
 use serde::Serialize;
 
 use crate::connect::{Admin, Target, change_error, rpc_error};
 use crate::messages::base64_unless_utf8;
 use crate::output::{Format, Row, print_line, print_results, print_rows};
-use crate::times;
+use crate::{times, topics};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeadLetterCommand {
@@ -32,7 +34,18 @@ pub(crate) enum DeadLetterCommand {
         /// Maximum number of messages.
         #[arg(long, default_value_t = u64::MAX)]
         limit: u64,
+        /// Only the dead letters at these offsets, such as 3,7. `dlq show` prints them.
+        #[arg(long, value_delimiter = ',', conflicts_with = "limit")]
+        offset: Vec<u64>,
+        /// With --offset: the broker group of these dead letters. The default is 0.
+        #[arg(long, requires = "offset")]
+        broker_group: Option<u32>,
+        /// Maximum number of messages a second.
+        #[arg(long, value_name = "NUMBER")]
+        per_second: Option<NonZeroU32>,
     },
+    /// Delete all dead letters of a consumer group, resent or not.
+    Purge { group: String },
 }
 
 #[derive(Debug, Serialize)]
@@ -172,8 +185,22 @@ pub(crate) async fn run(command: DeadLetterCommand, target: &Target, format: For
         DeadLetterCommand::Show { group, limit } => {
             print_rows(format, &show(&mut admin, &group, limit).await?)
         }
-        DeadLetterCommand::Resend { group, limit } => resend(&mut admin, group, limit, format).await,
+        DeadLetterCommand::Resend { group, limit, offset, broker_group, per_second } => {
+            let place = |offset| QueuePlace { group: broker_group.unwrap_or(0), queue: 0, offset };
+            let request = ResendDeadLettersRequest {
+                consumer_group: group,
+                limit,
+                chosen: offset.into_iter().map(place).collect(),
+                per_second: per_second.map_or(0, NonZeroU32::get),
+            };
+            resend(&mut admin, request, format).await
+        }
+        DeadLetterCommand::Purge { group } => topics::purge(&mut admin, topic_of(&group), format).await,
     }
+}
+
+fn topic_of(group: &str) -> String {
+    format!("%DLQ%{group}")
 }
 
 async fn list(admin: &mut Admin, group: &str) -> anyhow::Result<Vec<DeadLetters>> {
@@ -189,7 +216,7 @@ async fn show(admin: &mut Admin, group: &str, limit: u32) -> anyhow::Result<Vec<
             break;
         }
         let request = PeekMessagesRequest {
-            topic: format!("%DLQ%{group}"),
+            topic: topic_of(group),
             group: queue.group,
             queue: 0,
             offset: queue.min_offset,
@@ -201,8 +228,22 @@ async fn show(admin: &mut Admin, group: &str, limit: u32) -> anyhow::Result<Vec<
     Ok(rows)
 }
 
-async fn resend(admin: &mut Admin, group: String, limit: u64, format: Format) -> anyhow::Result<()> {
-    let request = ResendDeadLettersRequest { consumer_group: group, limit, ..Default::default() };
+/// An older broker would ignore a choice and a rate, and resend everything at once. The call `ReportMetadata` came with
+/// those fields and changes nothing. A follower rejects it, but not as unknown.
+async fn require_choice_and_rate(admin: &mut Admin) -> anyhow::Result<()> {
+    match admin.report_metadata(ReportMetadataRequest {}).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented || status.source().is_some() => {
+            Err(rpc_error(&status).context("nothing was resent"))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn resend(admin: &mut Admin, request: ResendDeadLettersRequest, format: Format) -> anyhow::Result<()> {
+    let is_chosen = !request.chosen.is_empty();
+    if is_chosen || request.per_second > 0 {
+        require_choice_and_rate(admin).await?;
+    }
     let results = admin.resend_dead_letters(request).await.map_err(change_error)?.into_inner();
     let read = |result: ResendDeadLettersResponse| match result.content? {
         Content::Message(message) => Some(ControlFlow::Continue(ResentRow::from(message))),
@@ -212,9 +253,7 @@ async fn resend(admin: &mut Admin, group: String, limit: u64, format: Format) ->
     if format == Format::Table {
         print_line(&format!("{resent} sent again, {refused} refused"))?;
     }
-    anyhow::ensure!(
-        refused == 0,
-        "{refused} dead letters were refused; the next `mainstay dlq resend` tries them again"
-    );
+    let advice = if is_chosen { "" } else { "; the next `mainstay dlq resend` tries them again" };
+    anyhow::ensure!(refused == 0, "{refused} dead letters were refused{advice}");
     Ok(())
 }

@@ -1,13 +1,15 @@
 //! `mainstay group …`: lists and changes consumer groups.
 
-use clap::{Subcommand, ValueEnum};
+use anyhow::{Context, ensure};
+use clap::{ArgGroup, Subcommand, ValueEnum};
 use mainstay_proto::control::{
     ConsumerGroup, ConsumerQueueStatus, CreateConsumerGroupRequest, DeleteConsumerGroupRequest,
-    DescribeConsumerGroupRequest, ListConsumerGroupsRequest, ResetConsumerGroupRequest, StartPosition,
+    DescribeConsumerGroupRequest, ListConsumerGroupsRequest, QueuePlace, ResetConsumerGroupRequest,
+    RetryPolicy, SkipMessageRequest, StartPosition, UpdateConsumerGroupRequest,
 };
 use serde::Serialize;
 
-use crate::connect::{Target, change_error, rpc_error};
+use crate::connect::{Admin, IGNORED, Target, change_error, rpc_error};
 use crate::output::{Format, Row, print_described, print_done, print_rows};
 use crate::retries::{self, OrderArgument, RetryArgs};
 use crate::times;
@@ -28,11 +30,39 @@ pub(crate) enum GroupCommand {
         order: OrderArgument,
         #[command(flatten)]
         retries: RetryArgs,
+        /// Whether classic consumers may use the message model BROADCASTING.
+        #[arg(long, value_enum, default_value_t = Broadcasting::Allowed)]
+        broadcasting: Broadcasting,
     },
     /// List all consumer groups.
     List,
     /// Show the settings of a group and its progress in each queue.
     Describe { name: String },
+    /// Change a group and keep its progress. Settings without an option stay as they are.
+    Update {
+        name: String,
+        /// Where it starts in a topic that it has not read yet.
+        #[arg(long, value_enum)]
+        start: Option<StartAt>,
+        /// Number of delivery attempts before a message goes to the dead-letter queue.
+        #[arg(long)]
+        max_attempts: Option<u32>,
+        /// Order in which it gets messages.
+        #[arg(long, value_enum)]
+        order: Option<OrderArgument>,
+        #[command(flatten)]
+        retries: RetryArgs,
+        /// Return to the default retry delays.
+        #[arg(long, conflicts_with_all = ["retry_delays", "retry_exponential"])]
+        retry_default: bool,
+        /// Whether classic consumers may use the message model BROADCASTING.
+        #[arg(long, value_enum)]
+        broadcasting: Option<Broadcasting>,
+    },
+    /// Stop delivering messages to a group. Its consumers stay connected, and can acknowledge what they have.
+    Pause { name: String },
+    /// Deliver messages to a paused group again.
+    Resume { name: String },
     /// Delete a group and its progress. Refused while it has dead letters that nobody has consumed.
     Delete {
         name: String,
@@ -40,16 +70,48 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         with_dead_letters: bool,
     },
-    /// Let a group continue at another position of a topic: its start, its end, or a time.
+    /// Let a group continue at another position of a topic: its start, its end, a time, or an offset of one queue.
+    #[command(group(ArgGroup::new("position").required(true).args(["to", "to_offset"])))]
     Reset {
         name: String,
         /// The topic.
         #[arg(long)]
         topic: String,
-        /// `earliest`, `latest`, or a time such as 2026-01-01T00:00:00Z.
+        /// For all queues: `earliest`, `latest`, or a time such as 2026-01-01T00:00:00Z.
         #[arg(long, value_parser = parse_reset)]
-        to: ResetArgument,
+        to: Option<ResetArgument>,
+        /// For one queue: the offset of the next message.
+        #[arg(long, value_name = "OFFSET", requires = "queue")]
+        to_offset: Option<u64>,
+        /// With --to-offset: the broker group of the queue.
+        #[arg(long, default_value_t = 0, conflicts_with = "to")]
+        broker_group: u32,
+        /// With --to-offset: the number of the queue in its broker group, from 0.
+        #[arg(long, conflicts_with = "to")]
+        queue: Option<u32>,
     },
+    /// Count one message as consumed by a group. It does not become a dead letter, and other groups still get it.
+    Skip {
+        name: String,
+        /// The topic.
+        #[arg(long)]
+        topic: String,
+        /// Broker group of the queue.
+        #[arg(long, default_value_t = 0)]
+        broker_group: u32,
+        /// Number of the queue in its broker group, from 0.
+        #[arg(long)]
+        queue: u32,
+        /// Queue offset of the message.
+        #[arg(long)]
+        offset: u64,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Broadcasting {
+    Allowed,
+    Rejected,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -90,6 +152,9 @@ struct GroupRow {
     order: &'static str,
     max_attempts: u32,
     retry: String,
+    paused: bool,
+    broadcasting: &'static str,
+    owner: String,
 }
 
 impl GroupRow {
@@ -100,12 +165,16 @@ impl GroupRow {
             retry: retries::format_policy(group.retry.as_ref()),
             name: group.name,
             max_attempts: group.max_attempts,
+            paused: group.paused,
+            broadcasting: if group.rejects_broadcasting { "rejected" } else { "allowed" },
+            owner: group.owner,
         }
     }
 }
 
 impl Row for GroupRow {
-    const COLUMNS: &'static [&'static str] = &["name", "start", "order", "max attempts", "retry"];
+    const COLUMNS: &'static [&'static str] =
+        &["name", "start", "order", "max attempts", "paused", "broadcasting", "owner", "retry"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -113,6 +182,9 @@ impl Row for GroupRow {
             self.start.clone(),
             self.order.to_owned(),
             self.max_attempts.to_string(),
+            self.paused.to_string(),
+            self.broadcasting.to_owned(),
+            self.owner.clone(),
             self.retry.clone(),
         ]
     }
@@ -163,26 +235,32 @@ impl Row for ProgressRow {
 pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) -> anyhow::Result<()> {
     let mut admin = target.admin().await?;
     match command {
-        GroupCommand::Create { name, start, max_attempts, order, retries } => {
+        GroupCommand::Create { name, start, max_attempts, order, retries, broadcasting } => {
             let group = ConsumerGroup {
                 name: name.clone(),
                 start: start.to_proto(),
                 max_attempts,
                 order: order.to_proto(),
                 retry: retries.policy(),
+                rejects_broadcasting: broadcasting == Broadcasting::Rejected,
                 ..ConsumerGroup::default()
             };
             let request = CreateConsumerGroupRequest { group: Some(group.clone()), by_use: false };
             let created =
                 admin.create_consumer_group(request).await.map_err(change_error)?.into_inner().created;
+            if group.rejects_broadcasting {
+                let unchecked = || format!("consumer group {name} exists; cannot check its settings");
+                let stored = list(&mut admin).await.with_context(unchecked)?;
+                ensure!(
+                    stored.iter().any(|group| group.name == name && group.rejects_broadcasting),
+                    "consumer group {name} exists, but allows broadcasting: {IGNORED}"
+                );
+            }
             let done = if created { "created" } else { "exists already" };
             print_done(format, &format!("consumer group {name} {done}"), &GroupRow::new(group))
         }
         GroupCommand::List => {
-            let request = ListConsumerGroupsRequest {};
-            let groups =
-                admin.list_consumer_groups(request).await.map_err(|s| rpc_error(&s))?.into_inner().groups;
-            print_rows(format, &groups.into_iter().map(GroupRow::new).collect::<Vec<_>>())
+            print_rows(format, &list(&mut admin).await?.into_iter().map(GroupRow::new).collect::<Vec<_>>())
         }
         GroupCommand::Describe { name } => {
             let request = DescribeConsumerGroupRequest { name };
@@ -191,6 +269,28 @@ pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) 
             let group: Vec<_> = described.group.into_iter().map(GroupRow::new).collect();
             let queues: Vec<_> = described.queues.into_iter().map(ProgressRow::new).collect();
             print_described(format, &group, &queues)
+        }
+        GroupCommand::Update { name, start, max_attempts, order, retries, retry_default, broadcasting } => {
+            let unchanged = UpdateConsumerGroupRequest { name: name.clone(), ..Default::default() };
+            let request = UpdateConsumerGroupRequest {
+                name,
+                start: start.map_or(0, StartAt::to_proto),
+                order: order.map_or(0, OrderArgument::to_proto),
+                max_attempts,
+                retry: retries.policy().or_else(|| retry_default.then(RetryPolicy::default)),
+                paused: None,
+                rejects_broadcasting: broadcasting.map(|given| given == Broadcasting::Rejected),
+            };
+            ensure!(request != unchanged, "nothing to change: give at least one option");
+            update(&mut admin, request, "updated", format).await
+        }
+        GroupCommand::Pause { name } => {
+            let request = UpdateConsumerGroupRequest { name, paused: Some(true), ..Default::default() };
+            update(&mut admin, request, "paused", format).await
+        }
+        GroupCommand::Resume { name } => {
+            let request = UpdateConsumerGroupRequest { name, paused: Some(false), ..Default::default() };
+            update(&mut admin, request, "resumed", format).await
         }
         GroupCommand::Delete { name, with_dead_letters } => {
             let request = DeleteConsumerGroupRequest { name: name.clone(), with_dead_letters };
@@ -201,21 +301,53 @@ pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) 
                 &serde_json::json!({ "deleted": name }),
             )
         }
-        GroupCommand::Reset { name, topic, to } => {
+        GroupCommand::Reset { name, topic, to, to_offset, broker_group, queue } => {
             let (to, to_time_ms) = match to {
-                ResetArgument::Position(position) => (position.to_proto(), None),
-                ResetArgument::Time(ms) => (StartPosition::Unspecified.into(), Some(ms)),
+                Some(ResetArgument::Position(position)) => (position.to_proto(), None),
+                Some(ResetArgument::Time(ms)) => (StartPosition::Unspecified.into(), Some(ms)),
+                // An older broker ignores the offset, and rejects a request without a position.
+                None => (StartPosition::Unspecified.into(), None),
             };
+            let place = |(queue, offset)| QueuePlace { group: broker_group, queue, offset };
             let request = ResetConsumerGroupRequest {
                 group: name.clone(),
                 topic: topic.clone(),
                 to,
                 to_time_ms,
-                to_offset: None,
+                to_offset: queue.zip(to_offset).map(place),
             };
             admin.reset_consumer_group(request).await.map_err(change_error)?;
             let sentence = format!("consumer group {name} reset in topic {topic}");
             print_done(format, &sentence, &serde_json::json!({ "reset": name, "topic": topic }))
         }
+        GroupCommand::Skip { name, topic, broker_group, queue, offset } => {
+            let place = Some(QueuePlace { group: broker_group, queue, offset });
+            let request = SkipMessageRequest { group: name.clone(), topic: topic.clone(), place };
+            admin.skip_message(request).await.map_err(change_error)?;
+            let sentence =
+                format!("consumer group {name} skips offset {offset} in queue {queue} of topic {topic}");
+            print_done(
+                format,
+                &sentence,
+                &serde_json::json!({ "skipped": offset, "group": name, "topic": topic }),
+            )
+        }
     }
+}
+
+async fn list(admin: &mut Admin) -> anyhow::Result<Vec<ConsumerGroup>> {
+    let request = ListConsumerGroupsRequest {};
+    Ok(admin.list_consumer_groups(request).await.map_err(|s| rpc_error(&s))?.into_inner().groups)
+}
+
+async fn update(
+    admin: &mut Admin,
+    request: UpdateConsumerGroupRequest,
+    done: &str,
+    format: Format,
+) -> anyhow::Result<()> {
+    let updated = admin.update_consumer_group(request).await.map_err(change_error)?.into_inner();
+    let row = GroupRow::new(updated.group.context("the broker answered without a consumer group")?);
+    let done = if updated.changed { done } else { "is like that already" };
+    print_done(format, &format!("consumer group {} {done}", row.name), &row)
 }

@@ -9,6 +9,7 @@ mod connect;
 mod dead_letters;
 mod groups;
 mod kubernetes;
+mod limits;
 mod log;
 mod members;
 mod messages;
@@ -16,6 +17,7 @@ mod output;
 mod quarantine;
 mod retries;
 mod times;
+mod topic_settings;
 mod topics;
 mod transactions;
 mod users;
@@ -50,10 +52,10 @@ struct Cli {
 enum CliCommand {
     #[command(flatten)]
     Kubernetes(KubernetesCommand),
-    /// Create, list, describe and delete topics.
+    /// Create, list, describe, update, purge and delete topics.
     #[command(subcommand)]
     Topic(topics::TopicCommand),
-    /// Create, list, describe, delete and reset consumer groups.
+    /// Create, list, describe, update, pause, reset and delete consumer groups.
     #[command(subcommand)]
     Group(groups::GroupCommand),
     /// Create, list, describe, change and delete users, for access control of the client port.
@@ -71,7 +73,7 @@ enum CliCommand {
     /// Check, print and repair the log of a stopped broker.
     #[command(subcommand)]
     Log(log::LogCommand),
-    /// Count, show and resend dead letters: messages that a consumer group could not consume.
+    /// Count, show, resend and delete dead letters: messages that a consumer group could not consume.
     #[command(subcommand)]
     Dlq(dead_letters::DeadLetterCommand),
     /// List transactions that are neither committed nor rolled back.

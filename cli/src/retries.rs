@@ -49,7 +49,7 @@ pub(crate) struct RetryArgs {
 }
 
 impl RetryArgs {
-    /// `None` stands for the broker's default.
+    /// `None` without options, which for a new group stands for the broker's default.
     pub(crate) fn policy(&self) -> Option<RetryPolicy> {
         let policy = match (&self.retry_exponential, self.retry_delays.as_slice()) {
             (Some(exponential), _) => Policy::Exponential(*exponential),

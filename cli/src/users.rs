@@ -2,15 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use mainstay_proto::control::{
     ChangeUserRequest, CreateUserRequest, DeleteUserRequest, DescribeUserRequest, ListUsersRequest, Rights,
-    User, UserSecret,
+    User, UserQuota, UserSecret,
 };
 use serde::Serialize;
 
-use crate::connect::{Target, change_error, rpc_error};
+use crate::connect::{Admin, IGNORED, Target, change_error, rpc_error};
+use crate::limits::{Quota, UserQuotaArgs};
 use crate::output::{Format, Row, print_done, print_rows, print_stderr};
 
 #[derive(Debug, Subcommand)]
@@ -24,12 +25,14 @@ pub(crate) enum UserCommand {
         new_secret_file: Option<PathBuf>,
         #[command(flatten)]
         rights: RightsArgs,
+        #[command(flatten)]
+        quota: UserQuotaArgs,
     },
     /// List all users.
     List,
-    /// Show the rights of a user.
+    /// Show the rights and the quota of a user.
     Describe { name: String },
-    /// Change the secret key of a user, replace all its rights, or both.
+    /// Change the secret key of a user, replace all its rights, or change single limits of its quota.
     Change {
         name: String,
         /// File with the new secret key.
@@ -40,6 +43,8 @@ pub(crate) enum UserCommand {
         new_secret: bool,
         #[command(flatten)]
         rights: RightsArgs,
+        #[command(flatten)]
+        quota: UserQuotaArgs,
     },
     /// Delete a user. From then on, its calls are refused.
     Delete { name: String },
@@ -67,6 +72,7 @@ struct UserRow {
     name: String,
     admin: bool,
     grants: Vec<String>,
+    quota: Quota,
     /// Set only if the key was just generated. The brokers never show it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     secret_key: Option<String>,
@@ -75,7 +81,7 @@ struct UserRow {
 impl UserRow {
     fn new(user: User) -> Self {
         let Rights { admin, grants } = user.rights.unwrap_or_default();
-        Self { name: user.name, admin, grants, secret_key: None }
+        Self { name: user.name, admin, grants, quota: Quota::of_user(user.quota), secret_key: None }
     }
 
     fn rights(&self) -> String {
@@ -88,18 +94,20 @@ impl UserRow {
 }
 
 impl Row for UserRow {
-    const COLUMNS: &'static [&'static str] = &["name", "rights"];
+    const COLUMNS: &'static [&'static str] = &["name", "rights", "quota"];
 
     fn cells(&self) -> Vec<String> {
-        vec![self.name.clone(), self.rights()]
+        vec![self.name.clone(), self.rights(), self.quota.cell()]
     }
 }
 
 pub(crate) async fn run(command: UserCommand, target: &Target, format: Format) -> anyhow::Result<()> {
     match command {
-        UserCommand::Create { name, new_secret_file, rights } => {
+        UserCommand::Create { name, new_secret_file, rights, quota } => {
             let (secret, generated) = read_or_generate_secret(new_secret_file.as_deref())?;
-            create(target, format, name, secret, generated, rights.into_rights().unwrap_or_default()).await
+            let rights = Some(rights.into_rights().unwrap_or_default());
+            let user = User { name, rights, revision: 0, quota: quota.applied_to(None) };
+            create(&mut target.admin().await?, format, user, secret, generated).await
         }
         UserCommand::List => {
             let answer =
@@ -113,12 +121,9 @@ pub(crate) async fn run(command: UserCommand, target: &Target, format: Format) -
             print_rows(format, &answer.users.into_iter().map(UserRow::new).collect::<Vec<_>>())
         }
         UserCommand::Describe { name } => {
-            let request = DescribeUserRequest { name };
-            let answer = target.admin().await?.describe_user(request).await.map_err(|s| rpc_error(&s))?;
-            let user = answer.into_inner().user.context("the broker answered without a user")?;
-            print_rows(format, &[UserRow::new(user)])
+            print_rows(format, &[UserRow::new(describe(&mut target.admin().await?, &name).await?)])
         }
-        UserCommand::Change { name, new_secret_file, new_secret, rights } => {
+        UserCommand::Change { name, new_secret_file, new_secret, rights, quota } => {
             let (secret, generated) = match (&new_secret_file, new_secret) {
                 (None, false) => (None, None),
                 (path, _) => {
@@ -127,14 +132,19 @@ pub(crate) async fn run(command: UserCommand, target: &Target, format: Format) -
                 }
             };
             let rights = rights.into_rights();
-            if secret.is_none() && rights.is_none() {
-                bail!("nothing to change: give a secret key or rights");
+            if secret.is_none() && rights.is_none() && !quota.is_given() {
+                bail!("nothing to change: give a secret key, rights or a limit");
             }
-            let request = ChangeUserRequest { name, secret, rights, quota: None };
-            let answer = target.admin().await?.change_user(request).await.map_err(change_error)?;
+            let mut admin = target.admin().await?;
+            let quota = match quota.is_given() {
+                true => Some(quota.applied_to(describe(&mut admin, &name).await?.quota).unwrap_or_default()),
+                false => None,
+            };
+            let request = ChangeUserRequest { name, secret, rights, quota };
+            let answer = admin.change_user(request).await.map_err(change_error)?;
             let user = answer.into_inner().user.context("the broker answered without a user")?;
-            let row = UserRow { secret_key: generated, ..UserRow::new(user) };
-            print_user(format, "changed", row)
+            let checked = quota.map_or(Ok(()), |quota| require_quota(&user, quota));
+            print_user(format, "changed", UserRow { secret_key: generated, ..UserRow::new(user) }, checked)
         }
         UserCommand::Delete { name } => {
             let request = DeleteUserRequest { name: name.clone() };
@@ -144,27 +154,45 @@ pub(crate) async fn run(command: UserCommand, target: &Target, format: Format) -
     }
 }
 
-async fn create(
-    target: &Target,
-    format: Format,
-    name: String,
-    secret: UserSecret,
-    generated: Option<String>,
-    rights: Rights,
-) -> anyhow::Result<()> {
-    let user = User { name, rights: Some(rights), revision: 0, quota: None };
-    let request = CreateUserRequest { user: Some(user.clone()), secret: Some(secret) };
-    let answer = target.admin().await?.create_user(request).await.map_err(change_error)?;
-    let what = if answer.into_inner().created { "created" } else { "exists already" };
-    print_user(format, what, UserRow { secret_key: generated, ..UserRow::new(user) })
+async fn describe(admin: &mut Admin, name: &str) -> anyhow::Result<User> {
+    let request = DescribeUserRequest { name: name.to_owned() };
+    let answer = admin.describe_user(request).await.map_err(|s| rpc_error(&s))?;
+    answer.into_inner().user.context("the broker answered without a user")
 }
 
-fn print_user(format: Format, what: &str, row: UserRow) -> anyhow::Result<()> {
-    let mut sentence = format!("user {} {what}; rights: {}", row.name, row.rights());
-    if let Some(secret) = &row.secret_key {
-        sentence.push_str(&format!("\nsecret key, shown only this once: {secret}"));
+async fn create(
+    admin: &mut Admin,
+    format: Format,
+    user: User,
+    secret: UserSecret,
+    generated: Option<String>,
+) -> anyhow::Result<()> {
+    let request = CreateUserRequest { user: Some(user.clone()), secret: Some(secret) };
+    let answer = admin.create_user(request).await.map_err(change_error)?;
+    let what = if answer.into_inner().created { "created" } else { "exists already" };
+    let checked = match user.quota {
+        Some(quota) => {
+            let stored = describe(admin, &user.name).await.context("its quota cannot be checked");
+            stored.and_then(|stored| require_quota(&stored, quota))
+        }
+        None => Ok(()),
+    };
+    print_user(format, what, UserRow { secret_key: generated, ..UserRow::new(user) }, checked)
+}
+
+fn require_quota(stored: &User, quota: UserQuota) -> anyhow::Result<()> {
+    ensure!(stored.quota.unwrap_or_default() == quota, "its quota is not in force: {IGNORED}");
+    Ok(())
+}
+
+/// Fails if the check of the quota has failed. A generated key is in force all the same, and must not be lost.
+fn print_user(format: Format, what: &str, row: UserRow, checked: anyhow::Result<()>) -> anyhow::Result<()> {
+    let key = row.secret_key.as_ref().map(|key| format!("\nsecret key, shown only this once: {key}"));
+    let (done, key) = (format!("user {} {what}", row.name), key.unwrap_or_default());
+    if let Err(error) = checked {
+        bail!("{done}, but {error:#}{key}");
     }
-    print_done(format, &sentence, &row)
+    print_done(format, &format!("{done}; rights: {}; quota: {}{key}", row.rights(), row.quota.cell()), &row)
 }
 
 /// Reads the secret from the file. Without a file, generates one and returns its text, too.

@@ -4,6 +4,9 @@
 //! Any broker accepts any admin call. The leader of the metadata group changes metadata. A call about one broker group
 //! is forwarded to its leader. Responses about topics and consumer groups combine those of all broker groups.
 
+// The compiler needs this depth to prove that the future of a forwarded resend is `Send`.
+#![recursion_limit = "256"]
+
 mod backlog;
 mod consumer_groups;
 mod control;

@@ -55,6 +55,27 @@ impl fmt::Debug for control::UserSecret {
     }
 }
 
+impl control::Topic {
+    /// The number of queues that take nothing new and are still read.
+    pub fn retired_queues(&self) -> u32 {
+        self.history.map_or(0, |history| history.readable.saturating_sub(self.queues))
+    }
+
+    /// Whether both have the same type, queues and settings. An older broker ignores settings that it does not know, so
+    /// callers compare what they have asked for with what is in force.
+    pub fn has_settings_of(&self, other: &Self) -> bool {
+        let settings = |topic: &Self| {
+            let permission = match topic.permission() {
+                control::TopicPermission::Unspecified => control::TopicPermission::ReadWrite,
+                given => given,
+            };
+            let quota = topic.quota.unwrap_or_default();
+            (topic.r#type, topic.queues, permission, topic.retention_ms, topic.retention_bytes, quota)
+        };
+        settings(self) == settings(other)
+    }
+}
+
 impl control::SetAddressesRequest {
     /// A hash of the addresses, for `StatusResponse.addresses_revision`. Brokers send their tokens to these addresses,
     /// so the operator has to notice if somebody else changes them.

@@ -60,16 +60,20 @@ impl ProgressReports {
 
     pub async fn describe_topic(&self, name: TopicName) -> Result<DescribeTopicResponse> {
         let (group, missing) = (self.store.group().0, Refusal::UnknownTopic(name.to_string()));
+        let topology = self.topology.clone();
         let described = self.store.inspect(move |state| {
-            let topic = wire::topic_to_wire(state.topic(name.as_str())?);
+            let topic = state.topic(name.as_str())?;
+            let (writable, readable) = (topology.own_queues(topic), topology.own_readable_queues(topic));
             let status = |(queue, range): (TopicQueue, Range<QueueOffset>)| QueueStatus {
                 group,
                 queue: queue.id.0,
                 min_offset: range.start.0,
                 max_offset: range.end.0,
+                retired: queue.id.0 >= writable,
+                drained: queue.id.0 >= readable,
             };
             Some(DescribeTopicResponse {
-                topic: Some(topic),
+                topic: Some(wire::topic_to_wire(topic)),
                 queues: queues_of(state, &name).map(status).collect(),
             })
         });

@@ -38,6 +38,11 @@ impl Topology {
         topic.queues_in(self.config.group, self.config.initial_groups())
     }
 
+    /// Like [`Self::own_queues`], with the retired queues that consumers still read.
+    pub(crate) fn own_readable_queues(&self, topic: &Topic) -> u32 {
+        topic.readable_queues_in(self.config.group, self.config.initial_groups())
+    }
+
     /// The queue of this broker group that takes a message which was meant for queue `id`.
     pub fn writable_queue(&self, topic: &Topic, id: QueueId) -> QueueId {
         topic.writable_queue(id, self.config.group, self.config.initial_groups())

@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+mod changes;
 mod log;
 mod member;
 mod messages;
+mod older_broker;
 mod output;
 mod ports;
 mod server;

@@ -46,7 +46,8 @@ fn run(world: &World) -> Result<()> {
     outcome?;
 
     deployment.make_leader(&pods[0])?;
-    let queues: Value = deployment.mainstay(&["topic", "describe", "orders", "--output=json"])?.parse()?;
+    let topic: Value = deployment.mainstay(&["topic", "describe", "orders", "--output=json"])?.parse()?;
+    let queues = &topic["rows"];
     let stored: u64 =
         queues.as_array().into_iter().flatten().filter_map(|queue| queue["max_offset"].as_u64()).sum();
     ensure!(stored >= 50, "messages are lost: {queues}");

@@ -60,7 +60,8 @@ pub(super) fn wait_both_groups_in_use(
 ) -> Result<()> {
     first_answer("messages in both broker groups", || {
         let printed = deployment.try_mainstay(&["topic", "describe", topic, "--output", "json"])?;
-        let queues: Vec<Value> = serde_json::from_str(&printed).context("parse `topic describe`")?;
+        let described: Value = printed.parse().context("parse `topic describe`")?;
+        let queues = described["rows"].as_array().context("`topic describe` has no queues")?;
         ensure!(queues.len() == expected, "the topic has {} queues instead of {expected}", queues.len());
         let filled = queues.iter().filter(|queue| queue["max_offset"].as_u64() > Some(0));
         let used: BTreeSet<u64> = filled.filter_map(|queue| queue["group"].as_u64()).collect();
