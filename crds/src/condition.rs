@@ -65,6 +65,8 @@ pub mod reason {
     pub const CLUSTER_UNAVAILABLE: &str = "ClusterUnavailable";
     /// The brokers refuse a topic, a consumer group or a user as it is declared, or its deletion.
     pub const REFUSED_BY_BROKER: &str = "RefusedByBroker";
+    /// A topic, a consumer group or a user needs a change that not all brokers know yet.
+    pub const WAITING_FOR_UPGRADE: &str = "WaitingForUpgrade";
     /// The Service of a broker group has no address for external clients yet.
     pub const NO_EXTERNAL_ADDRESS: &str = "NoExternalAddress";
     /// An administrator has paused the cluster, so its spec is not applied.

@@ -13,10 +13,19 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use crate::limits::{Rates, TopicRetention, UserQuota};
 use crate::schema::absent_or;
 
 const SAME_TARGET: &str = "self.cluster == oldSelf.cluster && has(self.name) == has(oldSelf.name) && (!has(self.name) || self.name == oldSelf.name)";
 const TARGET_CHANGED: &str = "cluster and name cannot change: create another object";
+
+/// The type in force is always allowed. So an object can take back a change that has not happened yet, and correct the
+/// type of a topic that it takes over.
+const SAME_OR_WIDER_TYPE: &str = "self.spec.type == oldSelf.spec.type \
+    || (self.spec.type == 'Mixed' && oldSelf.spec.type != 'Priority') \
+    || (has(oldSelf.status) && has(oldSelf.status.inForce) && has(oldSelf.status.inForce.type) \
+    && self.spec.type == oldSelf.status.inForce.type)";
+const TYPE_NARROWED: &str = "spec.type can only become wider: it can change to Mixed, except from Priority";
 
 /// The effect that the deletion of the object has on the brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -41,6 +50,15 @@ pub enum TopicType {
     Mixed,
 }
 
+/// Whether clients may send and receive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Permission {
+    #[default]
+    ReadWrite,
+    ReadOnly,
+    WriteOnly,
+}
+
 /// A topic of a broker cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
@@ -52,10 +70,14 @@ pub enum TopicType {
     status = "DeclaredStatus",
     doc = "A topic of a broker cluster.",
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.cluster"),
-    printcolumn(name = "Type", type_ = "string", json_path = ".spec.type"),
-    printcolumn(name = "Queues", type_ = "integer", json_path = ".spec.queues"),
+    printcolumn(name = "Type", type_ = "string", json_path = ".status.inForce.type"),
+    printcolumn(name = "Queues", type_ = "integer", json_path = ".status.inForce.queues"),
+    printcolumn(name = "Retired", type_ = "integer", json_path = ".status.inForce.retiredQueues", priority = 1),
+    printcolumn(name = "Permission", type_ = "string", json_path = ".status.inForce.permission"),
+    printcolumn(name = "Retention", type_ = "string", json_path = ".status.inForce.retentionTime", priority = 1),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[0].status"),
-    printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[0].reason")
+    printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[0].reason"),
+    validation = Rule::new(SAME_OR_WIDER_TYPE).message(TYPE_NARROWED)
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(SAME_TARGET).message(TARGET_CHANGED))]
@@ -67,13 +89,24 @@ pub struct TopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "absent_or::<String>", length(min = 1, max = 127))]
     pub name: Option<String>,
-    /// The messages that it takes. Classic clients need Mixed. The brokers refuse a change.
+    /// The messages that it takes. Classic clients need Mixed. It can only change to Mixed, and not from Priority.
     #[serde(default, rename = "type")]
     pub type_: TopicType,
-    /// Queues in all broker groups together. The brokers refuse a change.
+    /// Queues in all broker groups together. With fewer than before, the last ones are read until they are consumed.
     #[serde(default = "default_queues")]
     #[schemars(range(min = 1, max = 1024))]
     pub queues: i32,
+    /// ReadWrite, ReadOnly or WriteOnly.
+    #[serde(default)]
+    pub permission: Permission,
+    /// How long its messages are kept. Absent: as `storage.retention` of the cluster says.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<TopicRetention>")]
+    pub retention: Option<TopicRetention>,
+    /// Limits for all clients of the topic together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<Rates>")]
+    pub quota: Option<Rates>,
     /// With Delete, deleting this object deletes the topic and all its messages.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
@@ -100,7 +133,7 @@ pub enum SpecOrder {
     Fifo,
 }
 
-/// A consumer group of a broker cluster. The brokers refuse a change of its settings.
+/// A consumer group of a broker cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "mainstay.dev",
@@ -111,7 +144,9 @@ pub enum SpecOrder {
     status = "DeclaredStatus",
     doc = "A consumer group of a broker cluster.",
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.cluster"),
-    printcolumn(name = "Order", type_ = "string", json_path = ".spec.order"),
+    printcolumn(name = "Order", type_ = "string", json_path = ".status.inForce.order"),
+    printcolumn(name = "Attempts", type_ = "integer", json_path = ".status.inForce.maxAttempts"),
+    printcolumn(name = "Paused", type_ = "boolean", json_path = ".status.inForce.paused"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[0].status"),
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[0].reason")
 )]
@@ -139,9 +174,21 @@ pub struct ConsumerGroupSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 128))]
     pub retry_delays: Vec<String>,
+    /// Whether classic consumers may use the message model BROADCASTING.
+    #[serde(default = "allowed")]
+    pub allow_broadcasting: bool,
+    /// Its consumers get no messages. Absent: the operator leaves it to `mainstay group pause` and `resume`. Removing
+    /// `paused: true` resumes the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<bool>")]
+    pub paused: Option<bool>,
     /// With Delete, deleting this object deletes the group and its progress, once it has no dead letters.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+}
+
+fn allowed() -> bool {
+    true
 }
 
 fn default_max_attempts() -> i32 {
@@ -188,6 +235,10 @@ pub struct UserSpec {
     /// Rights, such as `publish,subscribe:topic:orders-*` or `subscribe:group:billing`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<String>,
+    /// Limits for all clients of the user together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<UserQuota>")]
+    pub quota: Option<UserQuota>,
     /// With Retain, the user keeps its access when this object is deleted.
     #[serde(default = "delete")]
     pub deletion_policy: DeletionPolicy,
@@ -213,7 +264,51 @@ pub struct DeclaredStatus {
     /// Of a user: the Secret with its credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
+    /// Of a topic or a consumer group: its main settings in the brokers, when they were last asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<InForce>")]
+    pub in_force: Option<InForce>,
+    /// Of a consumer group: the spec has paused it, so it is resumed when `spec.paused` is removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused_by_spec: bool,
     /// Ready, and Reconciling or Stalled while that is not True.
     #[serde(default)]
     pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct InForce {
+    /// Of a topic.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<TopicType>")]
+    pub type_: Option<TopicType>,
+    /// Of a topic: the queues that take new messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<i32>")]
+    pub queues: Option<i32>,
+    /// Of a topic: further queues, which are read until they are consumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<i32>")]
+    pub retired_queues: Option<i32>,
+    /// Of a topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<Permission>")]
+    pub permission: Option<Permission>,
+    /// Of a topic that has its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<String>")]
+    pub retention_time: Option<String>,
+    /// Of a consumer group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<SpecOrder>")]
+    pub order: Option<SpecOrder>,
+    /// Of a consumer group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<i64>")]
+    pub max_attempts: Option<i64>,
+    /// Of a consumer group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "absent_or::<bool>")]
+    pub paused: Option<bool>,
 }

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod condition;
 pub mod declared;
 pub mod group;
+mod limits;
 mod network;
 mod pod;
 mod schema;

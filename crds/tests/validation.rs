@@ -259,3 +259,41 @@ fn examples_are_valid() {
     }
     assert!(seen >= 5, "only {seen} examples found");
 }
+
+#[test]
+fn the_type_of_a_topic_becomes_only_wider_or_that_in_force() {
+    let (schema, validator) = (schema("topics"), Validator::new());
+    let is_allowed = |old: &str, in_force: Option<&str>, new: &str| {
+        let status = in_force.map_or(json!({}), |type_| json!({"inForce": {"type": type_}}));
+        let topic = |type_: &str| json!({"metadata": {"name": "t"}, "spec": {"cluster": "orders", "type": type_}, "status": status});
+        let verdict = validator.validate(&schema, &topic(new), Some(&topic(old)));
+        verdict
+            .inspect_err(|errors| assert!(errors.to_string().contains("only become wider"), "{errors}"))
+            .is_ok()
+    };
+    let types = ["Normal", "Fifo", "Priority", "Mixed"];
+    for (old, new) in types.into_iter().flat_map(|old| types.map(|new| (old, new))) {
+        let is_wider = old == new || new == "Mixed" && old != "Priority";
+        assert_eq!(is_allowed(old, None, new), is_wider, "{old} to {new}");
+        assert_eq!(is_allowed(old, Some(old), new), is_wider, "{old} to {new}");
+        assert!(is_allowed(old, Some(new), new), "{old} to {new}, which is in force");
+    }
+}
+
+#[test]
+fn declared_objects_change_their_settings_but_not_their_target() {
+    for (plural, settings) in [
+        ("topics", json!({"queues": 16, "permission": "ReadOnly", "retention": {"time": "7d"}})),
+        ("consumergroups", json!({"maxAttempts": 10, "order": "Fifo", "paused": true})),
+        ("users", json!({"quota": {"bytesIn": "20Mi", "topics": 3}})),
+    ] {
+        let old = json!({"metadata": {"name": "x"}, "spec": {"cluster": "orders"}});
+        let is_allowed = |change: &Value| {
+            let mut new = old.clone();
+            new["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+            Validator::new().validate(&schema(plural), &new, Some(&old)).is_ok()
+        };
+        assert!(is_allowed(&settings), "{plural}");
+        assert!(!is_allowed(&json!({"cluster": "other"})) && !is_allowed(&json!({"name": "y"})), "{plural}");
+    }
+}

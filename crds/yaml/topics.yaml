@@ -17,12 +17,23 @@ spec:
     - jsonPath: .spec.cluster
       name: Cluster
       type: string
-    - jsonPath: .spec.type
+    - jsonPath: .status.inForce.type
       name: Type
       type: string
-    - jsonPath: .spec.queues
+    - jsonPath: .status.inForce.queues
       name: Queues
       type: integer
+    - jsonPath: .status.inForce.retiredQueues
+      name: Retired
+      priority: 1
+      type: integer
+    - jsonPath: .status.inForce.permission
+      name: Permission
+      type: string
+    - jsonPath: .status.inForce.retentionTime
+      name: Retention
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[0].status
       name: Ready
       type: string
@@ -54,18 +65,67 @@ spec:
                 maxLength: 127
                 minLength: 1
                 type: string
+              permission:
+                default: ReadWrite
+                description: ReadWrite, ReadOnly or WriteOnly.
+                enum:
+                - ReadWrite
+                - ReadOnly
+                - WriteOnly
+                type: string
               queues:
                 default: 8
-                description: Queues in all broker groups together. The brokers refuse a change.
+                description: >-
+                  Queues in all broker groups together. With fewer than before, the last ones are
+                  read until they are consumed.
                 format: int32
                 maximum: 1024.0
                 minimum: 1.0
                 type: integer
+              quota:
+                description: Limits for all clients of the topic together.
+                properties:
+                  bytesIn:
+                    description: "Sent bytes a second, such as 20Mi. Absent: no limit."
+                    pattern: ^[1-9][0-9]{0,6}(Ki|Mi|Gi|Ti)$
+                    type: string
+                  bytesOut:
+                    description: "Received bytes a second, such as 20Mi. Absent: no limit."
+                    pattern: ^[1-9][0-9]{0,6}(Ki|Mi|Gi|Ti)$
+                    type: string
+                  messagesIn:
+                    description: "Sent messages a second. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                  messagesOut:
+                    description: "Received messages a second. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                type: object
+              retention:
+                description: "How long its messages are kept. Absent: as `storage.retention` of the cluster says."
+                properties:
+                  size:
+                    description: |-
+                      Size of the bodies in each broker group, such as 10Gi. Beyond it, the oldest messages are deleted if every
+                      consumer group has consumed them. Absent: no limit.
+                    pattern: ^[1-9][0-9]{0,6}(Ki|Mi|Gi|Ti)$
+                    type: string
+                  time:
+                    description: |-
+                      Messages older than this, such as 7d, are deleted, consumed or not. `Forever` keeps them. Absent: the time of the
+                      cluster.
+                    maxLength: 20
+                    pattern: ^Forever$|^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h|d))+$
+                    type: string
+                type: object
               type:
                 default: Normal
                 description: >-
-                  The messages that it takes. Classic clients need Mixed. The brokers refuse a
-                  change.
+                  The messages that it takes. Classic clients need Mixed. It can only change to
+                  Mixed, and not from Priority.
                 enum:
                 - Normal
                 - Fifo
@@ -141,12 +201,60 @@ spec:
                   - type
                   type: object
                 type: array
+              inForce:
+                description: "Of a topic or a consumer group: its main settings in the brokers, when they were last asked."
+                properties:
+                  maxAttempts:
+                    description: Of a consumer group.
+                    format: int64
+                    type: integer
+                  order:
+                    description: Of a consumer group.
+                    enum:
+                    - Concurrent
+                    - Fifo
+                    type: string
+                  paused:
+                    description: Of a consumer group.
+                    type: boolean
+                  permission:
+                    description: Of a topic.
+                    enum:
+                    - ReadWrite
+                    - ReadOnly
+                    - WriteOnly
+                    type: string
+                  queues:
+                    description: "Of a topic: the queues that take new messages."
+                    format: int32
+                    type: integer
+                  retentionTime:
+                    description: Of a topic that has its own.
+                    type: string
+                  retiredQueues:
+                    description: "Of a topic: further queues, which are read until they are consumed."
+                    format: int32
+                    type: integer
+                  type:
+                    description: Of a topic.
+                    enum:
+                    - Normal
+                    - Fifo
+                    - Delay
+                    - Transaction
+                    - Priority
+                    - Mixed
+                    type: string
+                type: object
               observedGeneration:
                 default: -1
                 description: Generation of the spec that this status describes.
                 format: int64
                 nullable: true
                 type: integer
+              pausedBySpec:
+                description: "Of a consumer group: the spec has paused it, so it is resumed when `spec.paused` is removed."
+                type: boolean
               revision:
                 description: >-
                   Changes when somebody changes the brokers' version, or a user's Secret. Absent
@@ -162,6 +270,12 @@ spec:
         - spec
         title: Topic
         type: object
+        x-kubernetes-validations:
+        - message: "spec.type can only become wider: it can change to Mixed, except from Priority"
+          rule: >-
+            self.spec.type == oldSelf.spec.type || (self.spec.type == 'Mixed' &&
+            oldSelf.spec.type != 'Priority') || (has(oldSelf.status) && has(oldSelf.status.inForce) &&
+            has(oldSelf.status.inForce.type) && self.spec.type == oldSelf.status.inForce.type)
     served: true
     storage: true
     subresources:

@@ -60,6 +60,43 @@ spec:
                 maxLength: 64
                 minLength: 1
                 type: string
+              quota:
+                description: Limits for all clients of the user together.
+                properties:
+                  bytesIn:
+                    description: "Sent bytes a second, such as 20Mi. Absent: no limit."
+                    pattern: ^[1-9][0-9]{0,6}(Ki|Mi|Gi|Ti)$
+                    type: string
+                  bytesOut:
+                    description: "Received bytes a second, such as 20Mi. Absent: no limit."
+                    pattern: ^[1-9][0-9]{0,6}(Ki|Mi|Gi|Ti)$
+                    type: string
+                  connections:
+                    description: "Open connections to each broker. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                  groups:
+                    description: "Existing consumer groups that the user has created. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                  messagesIn:
+                    description: "Sent messages a second. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                  messagesOut:
+                    description: "Received messages a second. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                  topics:
+                    description: "Existing topics that the user has created. Absent: no limit."
+                    format: int32
+                    minimum: 1.0
+                    type: integer
+                type: object
               secretName:
                 description: |-
                   A Secret whose `password` is the secret key. Absent: the operator generates one with this object's name and
@@ -135,12 +172,60 @@ spec:
                   - type
                   type: object
                 type: array
+              inForce:
+                description: "Of a topic or a consumer group: its main settings in the brokers, when they were last asked."
+                properties:
+                  maxAttempts:
+                    description: Of a consumer group.
+                    format: int64
+                    type: integer
+                  order:
+                    description: Of a consumer group.
+                    enum:
+                    - Concurrent
+                    - Fifo
+                    type: string
+                  paused:
+                    description: Of a consumer group.
+                    type: boolean
+                  permission:
+                    description: Of a topic.
+                    enum:
+                    - ReadWrite
+                    - ReadOnly
+                    - WriteOnly
+                    type: string
+                  queues:
+                    description: "Of a topic: the queues that take new messages."
+                    format: int32
+                    type: integer
+                  retentionTime:
+                    description: Of a topic that has its own.
+                    type: string
+                  retiredQueues:
+                    description: "Of a topic: further queues, which are read until they are consumed."
+                    format: int32
+                    type: integer
+                  type:
+                    description: Of a topic.
+                    enum:
+                    - Normal
+                    - Fifo
+                    - Delay
+                    - Transaction
+                    - Priority
+                    - Mixed
+                    type: string
+                type: object
               observedGeneration:
                 default: -1
                 description: Generation of the spec that this status describes.
                 format: int64
                 nullable: true
                 type: integer
+              pausedBySpec:
+                description: "Of a consumer group: the spec has paused it, so it is resumed when `spec.paused` is removed."
+                type: boolean
               revision:
                 description: >-
                   Changes when somebody changes the brokers' version, or a user's Secret. Absent

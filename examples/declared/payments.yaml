@@ -2,7 +2,7 @@
 apiVersion: mainstay.dev/v1alpha1
 kind: Topic
 metadata: {name: payments}
-spec: {cluster: orders, queues: 4}
+spec: {cluster: orders, queues: 4, retention: {time: 7d}}
 ---
 apiVersion: mainstay.dev/v1alpha1
 kind: ConsumerGroup
@@ -15,3 +15,4 @@ metadata: {name: shop}
 spec:
   cluster: orders
   grants: ["publish,subscribe:topic:payments", "subscribe:group:billing"]
+  quota: {bytesIn: 20Mi}

@@ -1,18 +1,17 @@
-//! Reads what an object declares, in the terms of the brokers' admin API.
+//! Reads what an object declares, in the terms of the brokers' admin API, and compares it with what they have.
 
 use kube::{
     Client,
     core::{ApiResource, DynamicObject},
 };
-use mainstay_crds::{
-    condition::reason,
-    declared::{ConsumerGroupSpec, SpecOrder, Start, TopicSpec, TopicType, UserSpec},
-};
-use mainstay_proto::control::{self as wire, CustomizedRetry, RetryPolicy, retry_policy::Policy};
-use mainstay_record::parse_duration;
+use mainstay_crds::declared::{ConsumerGroupSpec, DeclaredStatus, InForce, UserSpec};
+use mainstay_proto::control as wire;
 use serde::de::DeserializeOwned;
 
-use super::password::Password;
+use super::{
+    password::Password,
+    settings::{self, invalid},
+};
 use crate::cluster::status::SpecRefusal;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,9 +50,39 @@ impl DeclaredTarget {
     }
 }
 
-pub(super) enum Declaration {
+/// A topic, a consumer group or a user as the brokers have it.
+pub(super) enum Stored {
     Topic(wire::Topic),
     ConsumerGroup(wire::ConsumerGroup),
+    User(wire::User),
+}
+
+impl Stored {
+    /// The version of the metadata that created it, or that last changed a user.
+    pub(super) fn revision(&self) -> u64 {
+        match self {
+            Self::Topic(topic) => topic.revision,
+            Self::ConsumerGroup(group) => group.revision,
+            Self::User(user) => user.revision,
+        }
+    }
+
+    pub(super) fn in_force(&self) -> Option<InForce> {
+        match self {
+            Self::Topic(topic) => Some(settings::topic_in_force(topic)),
+            Self::ConsumerGroup(group) => Some(settings::group_in_force(group)),
+            Self::User(_) => None,
+        }
+    }
+}
+
+pub(super) enum Declaration {
+    Topic(wire::Topic),
+    /// A pause is often an administrator's answer to an incident, so it is undone only if the object says so.
+    ConsumerGroup {
+        group: wire::ConsumerGroup,
+        decides_pause: bool,
+    },
     /// A problem with the Secret does not hold up the rights.
     User(wire::User, Result<Password, SpecRefusal>),
 }
@@ -68,85 +97,59 @@ impl Declaration {
         (kind, resource): (DeclaredKind, &ApiResource),
         object: &DynamicObject,
         target: &DeclaredTarget,
+        status: &DeclaredStatus,
     ) -> Result<Self, SpecRefusal> {
         let name = target.name.clone();
         match kind {
-            DeclaredKind::Topic => Ok(Self::Topic(topic(name, &spec(object)?))),
-            DeclaredKind::ConsumerGroup => consumer_group(name, &spec(object)?).map(Self::ConsumerGroup),
+            DeclaredKind::Topic => settings::topic(name, &spec(object)?).map(Self::Topic),
+            DeclaredKind::ConsumerGroup => {
+                let spec: ConsumerGroupSpec = spec(object)?;
+                let decides_pause = spec.paused.is_some() || status.paused_by_spec;
+                Ok(Self::ConsumerGroup { group: settings::consumer_group(name, &spec)?, decides_pause })
+            }
             DeclaredKind::User => {
-                let UserSpec { secret_name, admin, grants, .. } = spec(object)?;
+                let UserSpec { secret_name, admin, grants, quota, .. } = spec(object)?;
+                let quota = settings::user_quota(&quota.unwrap_or_default())?;
                 let password = match secret_name {
                     Some(secret) => Password::read(client, target, secret).await,
                     None => Password::generate(client, target, resource, object).await,
                 };
-                Ok(Self::User(
-                    wire::User {
-                        name,
-                        rights: Some(wire::Rights { admin, grants }),
-                        revision: 0,
-                        quota: None,
-                    },
-                    password,
-                ))
+                let rights = Some(wire::Rights { admin, grants });
+                Ok(Self::User(wire::User { name, rights, revision: 0, quota }, password))
             }
         }
+    }
+
+    /// Compares all that the operator can compare. The revision stands for the key and the rights of a user, and only
+    /// the brokers know the default retry delays.
+    pub(super) fn is_met_by(&self, stored: &Stored) -> bool {
+        match (self, stored) {
+            (Self::Topic(topic), Stored::Topic(stored)) => stored.has_settings_of(topic),
+            (Self::ConsumerGroup { group, decides_pause }, Stored::ConsumerGroup(stored)) => {
+                let settings = |group: &wire::ConsumerGroup| {
+                    (group.start, group.order, group.max_attempts, group.rejects_broadcasting)
+                };
+                settings(stored) == settings(group)
+                    && (group.retry.is_none() || stored.retry == group.retry)
+                    && (!decides_pause || stored.paused == group.paused)
+            }
+            (Self::User(user, _), Stored::User(stored)) => stored.quota == user.quota,
+            _ => false,
+        }
+    }
+
+    pub(super) fn pauses(&self) -> bool {
+        matches!(self, Self::ConsumerGroup { group, .. } if group.paused)
     }
 
     pub(super) fn password(&self) -> Option<&Password> {
         match self {
             Self::User(_, password) => password.as_ref().ok(),
-            Self::Topic(_) | Self::ConsumerGroup(_) => None,
+            Self::Topic(_) | Self::ConsumerGroup { .. } => None,
         }
     }
 }
 
 fn spec<T: DeserializeOwned>(object: &DynamicObject) -> Result<T, SpecRefusal> {
     serde_json::from_value(object.data["spec"].clone()).map_err(|error| invalid(format!("spec: {error}")))
-}
-
-fn invalid(message: String) -> SpecRefusal {
-    SpecRefusal { reason: reason::INVALID_SPEC, message }
-}
-
-fn topic(name: String, spec: &TopicSpec) -> wire::Topic {
-    let kind = match spec.type_ {
-        TopicType::Normal => wire::TopicType::Normal,
-        TopicType::Fifo => wire::TopicType::Fifo,
-        TopicType::Delay => wire::TopicType::Delay,
-        TopicType::Transaction => wire::TopicType::Transaction,
-        TopicType::Priority => wire::TopicType::Priority,
-        TopicType::Mixed => wire::TopicType::Mixed,
-    };
-    wire::Topic {
-        name,
-        r#type: kind.into(),
-        queues: spec.queues.unsigned_abs(),
-        revision: 0,
-        ..Default::default()
-    }
-}
-
-fn consumer_group(name: String, spec: &ConsumerGroupSpec) -> Result<wire::ConsumerGroup, SpecRefusal> {
-    let millis = |delay: &String| {
-        let delay = parse_duration(delay).map_err(|error| invalid(format!("spec.retryDelays: {error}")))?;
-        Ok(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
-    };
-    let delays_ms = spec.retry_delays.iter().map(millis).collect::<Result<Vec<_>, SpecRefusal>>()?;
-    let policy = (!delays_ms.is_empty()).then_some(Policy::Customized(CustomizedRetry { delays_ms }));
-    let start = match spec.start {
-        Start::Earliest => wire::StartPosition::Earliest,
-        Start::Latest => wire::StartPosition::Latest,
-    };
-    let order = match spec.order {
-        SpecOrder::Concurrent => wire::DeliveryOrder::Concurrent,
-        SpecOrder::Fifo => wire::DeliveryOrder::InOrder,
-    };
-    Ok(wire::ConsumerGroup {
-        name,
-        start: start.into(),
-        order: order.into(),
-        max_attempts: spec.max_attempts.unsigned_abs(),
-        retry: policy.map(|policy| RetryPolicy { policy: Some(policy) }),
-        ..wire::ConsumerGroup::default()
-    })
 }

@@ -8,6 +8,7 @@ mod admin;
 mod declaration;
 mod password;
 mod rivals;
+mod settings;
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,8 +34,8 @@ use serde_json::json;
 use tracing::{Instrument, error_span, info, warn};
 
 use self::{
-    admin::BrokerAdmin,
-    declaration::{Declaration, DeclaredKind, DeclaredTarget},
+    admin::{BrokerAdmin, waiting_for_upgrade},
+    declaration::{Declaration, DeclaredKind, DeclaredTarget, Stored},
     rivals::Rivals,
 };
 use crate::{
@@ -177,7 +178,7 @@ impl Reconciler {
         // An earlier cluster with this name had other brokers. A status without a uid is from an older operator.
         let cluster_uid = self.clusters.uid(&cluster_ref(&target.namespace, &target.cluster));
         if status.cluster_uid.take_if(|known| Some(&*known) != cluster_uid.as_ref()).is_some() {
-            status.revision = None;
+            (status.revision, status.in_force) = (None, None);
         }
         if let Some(owner) = self.rivals.of(object).into_iter().find(|rival| is_older(rival, object)) {
             let message =
@@ -185,29 +186,41 @@ impl Reconciler {
             return Err(SpecRefusal { reason: reason::NAME_TAKEN, message });
         }
         let declaration =
-            Declaration::read(&self.context.client, (self.kind, &self.resource), object, target).await?;
+            Declaration::read(&self.context.client, (self.kind, &self.resource), object, target, status)
+                .await?;
         status.secret_name = declaration.password().map(|password| password.secret.clone());
         let secret_version = declaration.password().map_or("", |password| &password.version);
-        let revision = |in_brokers: u64| format!("{in_brokers}/{secret_version}");
+        let revision = |stored: &Stored| format!("{}/{secret_version}", stored.revision());
         status.revision.take_if(|known| !known.ends_with(&format!("/{secret_version}")));
         let admin = BrokerAdmin::of(&self.clusters, target)?;
-        let found = admin.revision(&declaration).await?;
-        status.cluster_uid = cluster_uid;
-        if status.revision != found.map(revision)
-            || recorded.observed_generation != object.metadata.generation
+        let found = admin.find(&declaration).await?;
+        (status.cluster_uid, status.in_force) = (cluster_uid, found.as_ref().and_then(Stored::in_force));
+        if let Some(found) = &found
+            && status.revision == Some(revision(found))
+            && recorded.observed_generation == object.metadata.generation
+            && declaration.is_met_by(found)
         {
-            status.revision = None;
+            status.paused_by_spec = declaration.pauses();
+            return admin.keep_default_retries(&declaration, found).await;
         }
-        if status.revision.is_none() {
-            admin.put(&declaration, found.is_some()).await?;
-            info!(
-                kind = self.resource.kind,
-                name = target.name,
-                cluster = target.cluster,
-                "applied in the brokers"
-            );
-            status.revision = admin.revision(&declaration).await?.map(revision);
+        status.revision = None;
+        // A call that fails may have paused the group.
+        status.paused_by_spec |= declaration.pauses();
+        admin.put(&declaration, found.as_ref()).await?;
+        let stored = admin.find(&declaration).await?;
+        let stored =
+            stored.ok_or_else(|| unavailable("it is created, but not all broker groups have it yet"))?;
+        status.in_force = stored.in_force();
+        if !declaration.is_met_by(&stored) {
+            return Err(waiting_for_upgrade("they have ignored some of its settings"));
         }
+        info!(
+            kind = self.resource.kind,
+            name = target.name,
+            cluster = target.cluster,
+            "applied in the brokers"
+        );
+        (status.revision, status.paused_by_spec) = (Some(revision(&stored)), declaration.pauses());
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! The status of declared objects while nothing answers the admin API, which the fake brokers do not have.
+//! The status of declared objects while nothing answers the admin API.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use crate::support::{api::FakeApi, eventually};
 use crate::world::*;
 
-fn path(plural: &str, name: &str) -> String {
+pub(crate) fn path(plural: &str, name: &str) -> String {
     format!("/apis/mainstay.dev/v1alpha1/namespaces/default/{plural}/{name}")
 }
 
-fn object(kind: &str, name: &str, spec: Value) -> Value {
+pub(crate) fn object(kind: &str, name: &str, spec: Value) -> Value {
     let metadata = json!({ "name": name, "namespace": "default" });
     json!({ "apiVersion": "mainstay.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec })
 }
 
 /// The status that an earlier operator has written for the first generation.
-fn in_force(revision: &str) -> Value {
+pub(crate) fn in_force(revision: &str) -> Value {
     json!({ "observedGeneration": 1, "revision": revision, "conditions": [{
         "type": "Ready", "status": "True", "reason": "AsExpected", "message": "the brokers have it",
         "lastTransitionTime": "2026-01-01T00:00:00Z", "observedGeneration": 1,

@@ -6,6 +6,7 @@ mod certificates;
 mod chart;
 mod client_services;
 mod config_maps;
+mod declared_changes;
 mod declared_status;
 mod existing_clusters;
 mod failover;

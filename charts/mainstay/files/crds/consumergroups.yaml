@@ -17,9 +17,15 @@ spec:
     - jsonPath: .spec.cluster
       name: Cluster
       type: string
-    - jsonPath: .spec.order
+    - jsonPath: .status.inForce.order
       name: Order
       type: string
+    - jsonPath: .status.inForce.maxAttempts
+      name: Attempts
+      type: integer
+    - jsonPath: .status.inForce.paused
+      name: Paused
+      type: boolean
     - jsonPath: .status.conditions[0].status
       name: Ready
       type: string
@@ -32,10 +38,12 @@ spec:
         description: A consumer group of a broker cluster.
         properties:
           spec:
-            description: >-
-              A consumer group of a broker cluster. The brokers refuse a change of its
-              settings.
+            description: A consumer group of a broker cluster.
             properties:
+              allowBroadcasting:
+                default: true
+                description: Whether classic consumers may use the message model BROADCASTING.
+                type: boolean
               cluster:
                 description: The `BrokerCluster`, in the same namespace.
                 maxLength: 40
@@ -68,6 +76,11 @@ spec:
                 - Concurrent
                 - Fifo
                 type: string
+              paused:
+                description: |-
+                  Its consumers get no messages. Absent: the operator leaves it to `mainstay group pause` and `resume`. Removing
+                  `paused: true` resumes the group.
+                type: boolean
               retryDelays:
                 description: "Delays before the second, third, ... delivery, e.g. [1s, 5s, 10m]. The last one repeats. Absent: up to 2 h."
                 items:
@@ -148,12 +161,60 @@ spec:
                   - type
                   type: object
                 type: array
+              inForce:
+                description: "Of a topic or a consumer group: its main settings in the brokers, when they were last asked."
+                properties:
+                  maxAttempts:
+                    description: Of a consumer group.
+                    format: int64
+                    type: integer
+                  order:
+                    description: Of a consumer group.
+                    enum:
+                    - Concurrent
+                    - Fifo
+                    type: string
+                  paused:
+                    description: Of a consumer group.
+                    type: boolean
+                  permission:
+                    description: Of a topic.
+                    enum:
+                    - ReadWrite
+                    - ReadOnly
+                    - WriteOnly
+                    type: string
+                  queues:
+                    description: "Of a topic: the queues that take new messages."
+                    format: int32
+                    type: integer
+                  retentionTime:
+                    description: Of a topic that has its own.
+                    type: string
+                  retiredQueues:
+                    description: "Of a topic: further queues, which are read until they are consumed."
+                    format: int32
+                    type: integer
+                  type:
+                    description: Of a topic.
+                    enum:
+                    - Normal
+                    - Fifo
+                    - Delay
+                    - Transaction
+                    - Priority
+                    - Mixed
+                    type: string
+                type: object
               observedGeneration:
                 default: -1
                 description: Generation of the spec that this status describes.
                 format: int64
                 nullable: true
                 type: integer
+              pausedBySpec:
+                description: "Of a consumer group: the spec has paused it, so it is resumed when `spec.paused` is removed."
+                type: boolean
               revision:
                 description: >-
                   Changes when somebody changes the brokers' version, or a user's Secret. Absent

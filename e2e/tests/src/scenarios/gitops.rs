@@ -47,9 +47,13 @@ fn run(world: &World) -> Result<()> {
     scene.release("app", &application(annotated), &timeout_option())?;
     ensure!(pod_uid()? != before, "helm has not waited for the rollout: {}", scene.get(CLUSTER)?["status"]);
 
-    let more_queues = application(annotated).replacen("{cluster: orders}", "{cluster: orders, queues: 9}", 1);
-    scene.ensure_fails("app", &more_queues)?;
-    scene.wait_health("topic/app", "Degraded RefusedByBroker")?;
+    // Only the brokers know that a retry delay is at most 12 h.
+    let group = "kind: ConsumerGroup\nmetadata: {name: app}\nspec: {cluster: orders";
+    scene.ensure_fails(
+        "app",
+        &application(annotated).replace(group, &format!("{group}, retryDelays: [13h]")),
+    )?;
+    scene.wait_health("consumergroup/app", "Degraded RefusedByBroker")?;
 
     // An event about the rollout would have been written by now.
     let (status, events) = (scene.get("brokergroup/orders-0")?["status"].take(), scene.get("events")?);

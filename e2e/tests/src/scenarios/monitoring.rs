@@ -63,8 +63,8 @@ fn run(world: &World) -> Result<()> {
 }
 
 fn stored_messages(deployment: &Deployment<'_>, topic: &str) -> Result<u64> {
-    let queues: Value = deployment.mainstay(&["topic", "describe", topic, "--output", "json"])?.parse()?;
-    Ok(items(&queues).filter_map(|queue| queue["max_offset"].as_u64()).sum())
+    let topic: Value = deployment.mainstay(&["topic", "describe", topic, "--output", "json"])?.parse()?;
+    Ok(items(&topic["rows"]).filter_map(|queue| queue["max_offset"].as_u64()).sum())
 }
 
 fn render_chart(world: &World) -> Result<Vec<Value>> {
@@ -116,11 +116,11 @@ fn check_verdicts(deployment: &Deployment<'_>, prometheus: &Prometheus<'_>) -> R
     prometheus.wait_answer(&format!("count({clusters}) == 1"))?;
     prometheus.wait_answer(&format!("{clusters} == 1 and on (pod) mainstay_operator_active == 1"))?;
 
-    // The brokers have the topic `poison` with one queue.
+    // The brokers have the topic `poison` with the type Normal.
     for (name, cluster) in [("poison", "orders"), ("homeless", "missing")] {
         let topic = json!({
             "apiVersion": "mainstay.dev/v1alpha1", "kind": "Topic",
-            "metadata": { "name": name, "namespace": namespace }, "spec": { "cluster": cluster, "queues": 2 },
+            "metadata": { "name": name, "namespace": namespace }, "spec": { "cluster": cluster, "type": "Fifo" },
         });
         deployment.world().cluster().apply(&topic.to_string())?;
     }

@@ -19,6 +19,8 @@ use mainstay_proto::{
 use tokio::{net::TcpListener, task::JoinHandle};
 use tonic::{Request, Response, Status, transport::Server};
 
+use super::admin::FakeAdmin;
+
 #[derive(Debug, Clone)]
 struct Node {
     up: bool,
@@ -55,6 +57,7 @@ struct State {
     token: String,
     /// The caller's current token in every call, and whether the call was accepted.
     calls: Vec<(String, bool)>,
+    admin: FakeAdmin,
 }
 
 /// A group of fake brokers.
@@ -113,6 +116,7 @@ impl FakeGroup {
             election_quorum,
             token: token.to_owned(),
             calls: Vec::new(),
+            admin: FakeAdmin::default(),
         };
         let state = Arc::new(Mutex::new(state));
         for _ in 0..100 {
@@ -132,6 +136,10 @@ impl FakeGroup {
             }
         }
         panic!("no port is free on {replicas} loopback addresses");
+    }
+
+    pub fn admin(&self) -> FakeAdmin {
+        self.state.lock().expect("lock").admin.clone()
     }
 
     pub fn pod(&self, ordinal: usize) -> String {
@@ -256,7 +264,12 @@ fn ip(group: &str, ordinal: usize) -> IpAddr {
 fn spawn(ordinal: usize, listener: TcpListener, state: Arc<Mutex<State>>, name: String) -> JoinHandle<()> {
     let _: SocketAddr = listener.local_addr().expect("bound");
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let server = Server::builder().add_service(ControlServer::new(FakeBroker { ordinal, state, name }));
+    let admin = state.lock().expect("lock").admin.clone();
+    let server = Server::builder().add_service(admin).add_service(ControlServer::new(FakeBroker {
+        ordinal,
+        state,
+        name,
+    }));
     tokio::spawn(async move {
         let _ = server.serve_with_incoming(incoming).await;
     })
