@@ -16,6 +16,7 @@ mod example;
 mod launcher;
 mod leader_kill;
 mod libraries;
+mod mqadmin;
 mod one_broker;
 mod proxy;
 mod report;
@@ -128,11 +129,21 @@ async fn all(arguments: &Arguments, report: &Report) -> Result<()> {
     let launcher = Launcher::new(&folder)?;
     let mut programs = selection.by_protocol().concat();
     programs.extend(selection.has_example().then_some(example::NAME));
+    let has_mqadmin = arguments.part != Some(Suite::LeaderKill) && selection.has_mqadmin();
+    programs.extend(has_mqadmin.then_some(mqadmin::PROGRAM));
     // In parallel, because some are downloaded and others are compiled.
     try_join_all(programs.iter().map(|language| launcher.install(language))).await?;
-    if arguments.part != Some(Suite::LeaderKill) && !selection.scenario_names().is_empty() {
-        let results = one_broker::all(&program, &folder, &launcher, &selection, report).await?;
-        println!("\n{}\n", results.render(&selection.languages, &selection.scenario_names()));
+    let has_scenarios = arguments.part != Some(Suite::LeaderKill) && !selection.scenario_names().is_empty();
+    let scenarios = has_scenarios.then(|| one_broker::all(&program, &folder, &launcher, &selection, report));
+    let commands = has_mqadmin.then_some(async {
+        let name = format!("mqadmin/{}", mqadmin::NAME);
+        match mqadmin::run(&program, &folder.join("mqadmin"), &launcher).await {
+            Ok(text) => report.add(&name, &Outcome::Ok(Figures::default()), &text),
+            Err(error) => report.fail(&name, &error),
+        }
+    });
+    if let (Some(results), _) = join(OptionFuture::from(scenarios), OptionFuture::from(commands)).await {
+        println!("\n{}\n", results?.render(&selection.languages, &selection.scenario_names()));
     }
     if arguments.part != Some(Suite::OneBroker) {
         with_a_leader_kill(&program, &folder, &launcher, &selection, report).await;

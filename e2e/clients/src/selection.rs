@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 
 use crate::classic::{self, is_classic};
-use crate::example;
 use crate::launcher::LANGUAGES;
 use crate::scenarios::{ALL, Scenario};
 use crate::workloads::{WORKLOADS, Workload};
+use crate::{example, mqadmin};
 
 #[derive(Debug)]
 pub(crate) struct Selection {
@@ -58,6 +58,11 @@ impl Selection {
         !self.timed && self.languages.contains(&"classic-java5") && is_wanted(&self.names, example::NAME)
     }
 
+    /// As [`Self::has_example`].
+    pub(crate) fn has_mqadmin(&self) -> bool {
+        !self.timed && self.languages.contains(&"classic-java5") && is_wanted(&self.names, mqadmin::NAME)
+    }
+
     pub(crate) fn scenario_names(&self) -> Vec<&'static str> {
         let all = self.languages.iter().flat_map(|language| self.scenarios(language));
         distinct(all.map(|scenario| scenario.name))
@@ -69,8 +74,14 @@ impl Selection {
     }
 
     pub(crate) fn names(&self) -> Vec<&'static str> {
-        let example = self.has_example().then_some(example::NAME);
-        distinct(self.scenario_names().into_iter().chain(self.workload_names()).chain(example))
+        let others =
+            [self.has_example().then_some(example::NAME), self.has_mqadmin().then_some(mqadmin::NAME)];
+        distinct(
+            self.scenario_names()
+                .into_iter()
+                .chain(self.workload_names())
+                .chain(others.into_iter().flatten()),
+        )
     }
 }
 
