@@ -231,7 +231,7 @@ async fn show(admin: &mut Admin, group: &str, limit: u32) -> anyhow::Result<Vec<
 /// An older broker would ignore a choice and a rate, and resend everything at once. The call `ReportMetadata` came with
 /// those fields and changes nothing. A follower rejects it, but not as unknown.
 async fn require_choice_and_rate(admin: &mut Admin) -> anyhow::Result<()> {
-    match admin.report_metadata(ReportMetadataRequest {}).await {
+    match admin.report_metadata(ReportMetadataRequest::default()).await {
         Err(status) if status.code() == tonic::Code::Unimplemented || status.source().is_some() => {
             Err(rpc_error(&status).context("nothing was resent"))
         }

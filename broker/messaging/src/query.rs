@@ -143,14 +143,21 @@ impl State {
         now: Timestamp,
         most: usize,
     ) -> usize {
-        let Some(view) = self.delivering_view(group, topic) else { return 0 };
+        let Some(view) = self.view(group, topic) else { return 0 };
+        if !view.topic.delivers_to(&view.group.group) {
+            // The first receive delivers nothing, but makes the group a reader of the topic.
+            return usize::from(view.subscription().is_none()).min(most);
+        }
         let tags = view.topic.tags.resolve(filter);
+        let moved_through = view
+            .subscription()
+            .and_then(|subscription| subscription.moved_ahead(&view.topic.queues, view.topic.moved_through));
         let cursors = view.subscription().map_or(&[][..], Subscription::cursors);
         let mut found = 0;
         let mut count_ready = |queue: u32| {
             let Some(index) = view.topic.queues.get(queue as usize) else { return };
             let left = most - found;
-            let others = OtherQueues::of(queue, view.topic.moved_through, &view.topic.queues, cursors);
+            let others = OtherQueues::of(queue, moved_through, &view.topic.queues, cursors);
             found += match cursors.get(queue as usize) {
                 Some(cursor) => cursor.ready_count(index, &tags, others, now, left),
                 None => index.count_matches(view.group.start(index), &tags, left, LOOK_AHEAD),

@@ -75,7 +75,10 @@ impl State {
         messages: &[QueuedMessage],
     ) -> Option<QueueOffset> {
         let topic = self.topics.get(&queue.topic).filter(|topic| topic.moved_through.is_some())?;
-        self.classic.get(name).filter(|classic| classic.locks.contains_key(queue))?;
+        // Broadcasting consumers may lock queues as well, but they never commit.
+        self.classic
+            .get(name)
+            .filter(|classic| classic.is_clustering() && classic.locks.contains_key(queue))?;
         let (group, index) = (self.groups.get(name)?, self.index_of(queue)?);
         let fresh;
         let subscription = match topic.subscriptions.get(&group.group.revision) {

@@ -40,15 +40,21 @@ impl State {
         }
         let group = find_group(&self.groups, &receive.group)?;
         let state = find_topic_mut(&mut self.topics, receive.topic.as_str())?;
-        if !state.delivers_to(&group.group) {
-            return Ok(Outcome::Received { deliveries: Vec::new(), dead_letters: 0 });
-        }
+        let delivers = state.delivers_to(&group.group);
         let TopicState { topic, queues, tags, subscriptions, moved_through, .. } = state;
         if let QueueSelection::Only(selected) = &receive.queues {
             let count = queues.len() as u32;
             if let Some(queue) = selected.iter().find(|queue| queue.0 >= count) {
                 return Err(unknown_queue(topic, *queue, count));
             }
+        }
+        let order = group.group.order;
+        let subscription = subscriptions
+            .entry(group.group.revision)
+            .or_insert_with(|| Subscription::new(order, queues, |index| group.start(index)));
+        // A paused group gets its subscription nevertheless, so that retention by size waits for it.
+        if !delivers {
+            return Ok(Outcome::Received { deliveries: Vec::new(), dead_letters: 0 });
         }
         let context = ReceiveContext {
             broker_group: self.broker_group,
@@ -64,12 +70,8 @@ impl State {
             max: receive.max as usize,
             max_attempts: attempts_of(&group.group),
             features: self.features,
-            moved_through: *moved_through,
+            moved_through: subscription.moved_ahead(queues, *moved_through),
         };
-        let order = group.group.order;
-        let subscription = subscriptions
-            .entry(group.group.revision)
-            .or_insert_with(|| Subscription::new(order, queues, |index| group.start(index)));
         if let Some(hash) = receive.attempt_hash(self.features).filter(|_| order.is_fifo()) {
             let again = subscription.repeat(queues, hash, &context);
             if !again.deliveries.is_empty() {

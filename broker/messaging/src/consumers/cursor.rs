@@ -123,7 +123,7 @@ impl Cursor {
     }
 
     /// The lowest offset that this cursor refers to. The message may have been deleted.
-    fn first_known(&self) -> u64 {
+    pub(crate) fn first_known(&self) -> u64 {
         let first = self.first_unsettled();
         match self {
             Self::Concurrent(_) => first,

@@ -88,7 +88,7 @@ pub(crate) struct ReceiveContext<'a> {
     /// Deliveries of a message before it moves to the dead-letter queue.
     pub(crate) max_attempts: u32,
     pub(crate) features: FeatureLevel,
-    /// As [`crate::state::TopicState::moved_through`].
+    /// The result of [`crate::consumers::subscription::Subscription::moved_ahead`].
     pub(crate) moved_through: Option<RecordId>,
 }
 

@@ -7,6 +7,7 @@
 use mainstay_record::RecordId;
 
 use crate::consumers::cursor::Cursor;
+use crate::consumers::delivery::LOOK_AHEAD;
 use crate::queues::chunk::Indexed;
 use crate::queues::index::QueueIndex;
 
@@ -39,6 +40,12 @@ impl<'a> OtherQueues<'a> {
     ) -> Self {
         let (before, after) = (cursors.get(..queue as usize), cursors.get(queue as usize + 1..));
         Self::new(moved_through, queues, before.unwrap_or_default(), after.unwrap_or_default())
+    }
+
+    /// The offset before which a receive that begins at `next` ends. Each message may cost a look at every queue, and
+    /// the replica waits for the receive.
+    pub(crate) const fn reach(&self, next: u64) -> u64 {
+        if self.moved_through.is_some() { next.saturating_add(LOOK_AHEAD as u64) } else { u64::MAX }
     }
 
     /// Whether the message has to wait for an earlier one in these queues.

@@ -138,6 +138,21 @@ impl Subscription {
         Ok(())
     }
 
+    /// The topic's `moved_through`, unless all messages up to there are settled. Then no message waits for another queue.
+    pub(crate) fn moved_ahead(
+        &self,
+        queues: &[QueueIndex],
+        moved_through: Option<RecordId>,
+    ) -> Option<RecordId> {
+        moved_through.filter(|moved_through| {
+            self.cursors.iter().zip(queues).any(|(cursor, index)| {
+                let is_old =
+                    |offset| index.get(offset).is_some_and(|message| message.record <= *moved_through);
+                is_old(index.start()) && is_old(cursor.first_known().max(index.start()))
+            })
+        })
+    }
+
     pub(crate) const fn skipped(&self) -> &Skipped {
         &self.skipped
     }
@@ -214,7 +229,7 @@ impl Subscription {
         now: Timestamp,
         max: usize,
     ) -> Vec<Candidate> {
-        let mut candidates = Vec::new();
+        let (mut candidates, moved_through) = (Vec::new(), self.moved_ahead(queues, moved_through));
         for (queue, stage) in self.stages(selection, queue_order) {
             let (Some(cursor), Some(index)) = (self.cursor(queue), queues.get(queue as usize)) else {
                 continue;

@@ -2,7 +2,8 @@
 //! are consumed in every broker group.
 //!
 //! A retired queue keeps its messages until retention deletes them. If a reset or a new consumer group makes them
-//! unconsumed again, the queue returns to the routes. So a late or wrong decision here delays messages, but loses none.
+//! unconsumed again, the queue returns to the routes. So a late or wrong decision here delays the
+//! messages of a consumer group, but loses none.
 
 use std::collections::BTreeMap;
 
@@ -38,29 +39,34 @@ impl RetiredQueues {
 }
 
 impl State {
+    /// The retired queues that have unconsumed messages, or will get a delayed or half message.
+    ///
     /// The cost grows with the number of topics, and with the delayed messages while a queue is being retired.
     pub fn retired_queues(&self) -> RetiredQueues {
-        let needed = self.topics.values().filter_map(|state| {
-            let share = self.last_needed(state)? + 1;
-            Some((state.topic.revision, queues_for_share(share, self.broker_group, self.initial_groups)))
-        });
-        RetiredQueues { version: self.version, needed: needed.collect() }
-    }
-
-    /// The last retired queue that has unconsumed messages, or will get a delayed or half message.
-    fn last_needed(&self, state: &TopicState) -> Option<u32> {
-        let (topic, count) = (&state.topic, state.queues.len() as u32);
-        let first = topic.queues_in(self.broker_group, self.initial_groups);
-        let queued = (first..count).rfind(|queue| self.is_unconsumed(state, *queue));
-        if topic.readable_queues_in(self.broker_group, self.initial_groups)
-            <= queued.map_or(first, |last| last + 1)
-        {
-            return queued;
+        // By topic, the number of queues here up to the last one that is needed.
+        let mut shares = BTreeMap::new();
+        // The topics whose routes would lose a queue, each with its first retired one.
+        let mut shrinking = BTreeMap::new();
+        for state in self.topics.values() {
+            let (topic, count) = (&state.topic, state.queues.len() as u32);
+            let first = topic.queues_in(self.broker_group, self.initial_groups);
+            let share = (first..count).rfind(|queue| self.is_unconsumed(state, *queue)).map(|last| last + 1);
+            shares.extend(share.map(|share| (topic.revision, share)));
+            if share.unwrap_or(first) < topic.readable_queues_in(self.broker_group, self.initial_groups) {
+                shrinking.insert(topic.revision, first);
+            }
         }
-        let delayed = self.delayed.iter().map(|delayed| (delayed.topic, delayed.queue));
-        let halves = self.halves.by_record().values().map(|half| (half.topic, half.queue));
-        let pending = delayed.chain(halves).filter(|(of, queue)| *of == topic.revision && queue.0 >= first);
-        pending.map(|(_, queue)| queue.0).max().max(queued)
+        let delayed = self.delayed.iter().map(|delayed| (delayed.topic, delayed.queue.0));
+        let halves = self.halves.by_record().values().map(|half| (half.topic, half.queue.0));
+        for (topic, queue) in delayed.chain(halves).take_while(|_| !shrinking.is_empty()) {
+            if shrinking.get(&topic).is_some_and(|first| queue >= *first) {
+                let share = shares.entry(topic).or_default();
+                *share = (queue + 1).max(*share);
+            }
+        }
+        let needed =
+            |(topic, share)| (topic, queues_for_share(share, self.broker_group, self.initial_groups));
+        RetiredQueues { version: self.version, needed: shares.into_iter().map(needed).collect() }
     }
 
     fn is_unconsumed(&self, state: &TopicState, queue: u32) -> bool {

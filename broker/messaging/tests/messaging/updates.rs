@@ -185,6 +185,26 @@ fn a_paused_group_gets_nothing_and_uses_no_attempt() {
 }
 
 #[test]
+fn a_group_that_is_paused_before_its_first_message_counts_as_a_reader() {
+    let log = &mut upgraded(Log::with_queues(1));
+    update_group(log, |update| update.is_paused = Some(true));
+    log.publish(0, None);
+    assert!(log.is_ready(&Filter::All) && log.take(receive(1)).is_empty());
+    assert!(log.state.has_read(GROUP, TOPIC) && !log.is_ready(&Filter::All));
+}
+
+#[test]
+fn a_broadcasting_consumer_waits_for_no_commit() {
+    let log = &mut joined(FeatureLevel::CHANGES, MessageModel::Broadcasting);
+    update_topic(log, |update| update.kind = Some(TopicKind::Mixed));
+    publish_in_group(log, 0);
+    resize(log, 2);
+    publish_in_group(log, 1);
+    log.apply(GroupChange::Lock { client: "a".to_owned(), queues: vec![queue(1)] }.of(&group(GROUP)));
+    assert_eq!(pull(log, 1).0, [0]);
+}
+
+#[test]
 fn fewer_attempts_apply_to_messages_that_have_failed() {
     let log = &mut upgraded(Log::with_queues(1));
     log.publish(0, None);

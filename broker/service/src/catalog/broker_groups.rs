@@ -39,21 +39,36 @@ impl BrokerGroups {
     }
 
     /// The report of the broker group that this broker leads.
-    pub async fn own_report(&self) -> Result<ReportMetadataResponse> {
-        let (level, retired) = self.store.read(|state| (state.features(), state.retired_queues())).await?;
+    pub async fn own_report(&self, request: ReportMetadataRequest) -> Result<ReportMetadataResponse> {
+        let found = self.store.read(move |state| {
+            let needed = request.with_queues.then(|| state.retired_queues().needed);
+            (state.features(), state.metadata_version(), needed.unwrap_or_default())
+        });
+        let (level, version, needed) = found.await?;
         Ok(ReportMetadataResponse {
             feature_level: level.0,
-            version: retired.version.0,
-            needed_queues: retired.needed.iter().map(|(topic, queues)| (topic.0, queues.get())).collect(),
+            version: version.0,
+            needed_queues: needed.iter().map(|(topic, queues)| (topic.0, queues.get())).collect(),
         })
     }
 
-    async fn report(&self, group: GroupId, deadline: Instant) -> Result<ReportMetadataResponse> {
+    async fn report(
+        &self,
+        group: GroupId,
+        request: ReportMetadataRequest,
+        deadline: Instant,
+    ) -> Result<ReportMetadataResponse> {
         let remote = |mut leader: mainstay_proto::control::admin_client::AdminClient<_>| async move {
-            leader.report_metadata(forwarded(ReportMetadataRequest {})).map_ok(Response::into_inner).await
+            leader.report_metadata(forwarded(request)).map_ok(Response::into_inner).await
         };
-        let report =
-            self.router.run_admin(group, 0, deadline, RetryRule::ReadOnly, || self.own_report(), remote);
+        let report = self.router.run_admin(
+            group,
+            0,
+            deadline,
+            RetryRule::ReadOnly,
+            || self.own_report(request),
+            remote,
+        );
         Box::pin(report).await?.map_err(|status| rejection(&status))
     }
 
@@ -65,7 +80,7 @@ impl BrokerGroups {
         let deadline = deadline.min(Instant::now() + LEVEL_TIMEOUT);
         let check = |group| async move {
             loop {
-                match self.report(group, deadline).await {
+                match self.report(group, ReportMetadataRequest::default(), deadline).await {
                     Ok(report) if report.feature_level >= FeatureLevel::CHANGES.0 => return Ok(()),
                     // A new leader raises the level as soon as it knows all replicas.
                     Ok(_) if Instant::now() < deadline => tokio::time::sleep(APPLIED_POLL_INTERVAL).await,
@@ -85,7 +100,11 @@ impl BrokerGroups {
     pub(super) async fn wait_for(&self, version: Revision, deadline: Instant) -> Result<()> {
         let others = self.topology.groups().filter(|group| *group != GroupId::METADATA);
         let wait = |group| async move {
-            while !self.report(group, deadline).await.is_ok_and(|report| report.version >= version.0) {
+            while !self
+                .report(group, ReportMetadataRequest::default(), deadline)
+                .await
+                .is_ok_and(|report| report.version >= version.0)
+            {
                 if Instant::now() >= deadline {
                     let text =
                         format!("the change is stored, but broker group {group} has not confirmed it yet");
@@ -129,7 +148,9 @@ impl BrokerGroups {
                 needed.filter_map(|(topic, queues)| Some((Revision(topic), QueueCount::new(queues).ok()?)));
             RetiredQueues { version: Revision(report.version), needed: needed.collect() }
         };
-        let reports = self.topology.groups().map(|group| self.report(group, deadline).map_ok(retired));
+        let reports = self.topology.groups().map(|group| {
+            self.report(group, ReportMetadataRequest { with_queues: true }, deadline).map_ok(retired)
+        });
         for set in RetiredQueues::decide(&metadata, &try_join_all(reports).await?) {
             self.store.propose(Command::SetReadable(set), deadline).await?;
             if let Some(topic) = metadata.topics.iter().find(|topic| topic.revision == set.topic) {

@@ -86,8 +86,8 @@ impl Resets {
         self.store.propose(Command::SetOffset(set), deadline).await.map(|_| None)
     }
 
-    /// Returns the new offset if classic members have to be told. They keep the message at their committed offset in
-    /// their memory, so only a reset makes them drop it.
+    /// Returns the new offset if classic members have to be told. They may have the message in their memory, so
+    /// only a reset to their committed offset makes them drop it.
     pub async fn skip(
         &self,
         skip: &Skip,
@@ -95,17 +95,15 @@ impl Resets {
     ) -> Result<Option<Vec<(TopicQueue, QueueOffset)>>> {
         self.store.propose(Command::Skip(skip.clone()), deadline).await?;
         let Skip { group, queue, offset } = skip.clone();
-        let is_pulled_next = self.store.read(move |state| {
-            state.refusal_for_style(&group, &queue.topic).is_some()
-                && state
-                    .committed_offset(group.as_str(), &queue)
-                    .or_else(|| state.assumed_offset(group.as_str(), &queue))
-                    == Some(offset)
+        let committed = self.store.read(move |state| {
+            state.refusal_for_style(&group, &queue.topic)?;
+            state
+                .committed_offset(group.as_str(), &queue)
+                .or_else(|| state.assumed_offset(group.as_str(), &queue))
         });
-        match is_pulled_next.await? {
-            true => self.reset_offset(&skip.group, &skip.queue, QueueOffset(offset.0 + 1), deadline).await,
-            false => Ok(None),
-        }
+        let Some(committed) = committed.await? else { return Ok(None) };
+        let next = QueueOffset(committed.0 + u64::from(committed == offset));
+        self.reset_offset(&skip.group, &skip.queue, next, deadline).await
     }
 
     /// Deletes the queued and delayed messages of a topic, and returns their number.

@@ -154,8 +154,8 @@ impl FifoCursor {
     pub(crate) fn deliver_new(&mut self, receive: &mut QueueReceive<'_>) {
         let (index, context) = (receive.index, receive.context);
         self.next = self.next.max(index.start());
-        let mut delivered = BTreeSet::new();
-        while !receive.is_full() && !self.is_full() {
+        let (mut delivered, reach) = (BTreeSet::new(), receive.others.reach(self.next));
+        while !receive.is_full() && !self.is_full() && self.next < reach {
             let Some((offset, message)) = index.next_match(self.next, &context.tags) else {
                 self.next = index.end();
                 break;
