@@ -17,7 +17,7 @@ const COPY_JARS: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// `pauses`, or a command of `mainstay-bench`
-    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat", "compare", "pauses"])]
+    #[arg(default_value = "send", value_parser = ["send", "classic", "kinds", "restart", "flat", "quota", "compare", "pauses"])]
     what: String,
     /// The parts of `pauses`: kubernetes, faults, clients, crates; by default all
     parts: Vec<String>,

@@ -107,7 +107,11 @@ pub(crate) fn status_of(error: Error) -> Status {
         | Reason::DiskTimeout
         | Reason::ReplicaTimeout
         | Reason::NoQuorum => Code::Unavailable,
-        Reason::Overloaded | Reason::NoMemoryForMessages | Reason::TooManyTags => Code::ResourceExhausted,
+        Reason::Overloaded
+        | Reason::NoMemoryForMessages
+        | Reason::OverQuota
+        | Reason::OverReadQuota
+        | Reason::TooManyTags => Code::ResourceExhausted,
         Reason::Internal => Code::Internal,
         Reason::Damaged => Code::DataLoss,
         Reason::Unauthorized => Code::PermissionDenied,

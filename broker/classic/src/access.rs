@@ -4,6 +4,7 @@
 //! so no handler gets a topic or a consumer group without them.
 
 use mainstay_messaging::{GroupName, Resource, TopicName, UserAction, UserName};
+use mainstay_node::connection::PeerInfo;
 use mainstay_remoting::{Frame, response, signature};
 use subtle::ConstantTimeEq;
 
@@ -26,6 +27,20 @@ pub(crate) fn authenticate(api: &ClassicApi, frame: &Frame) -> Result<Option<Use
         signature::accepted(frame, secret).any(|expected| expected.as_bytes().ct_eq(given.as_bytes()).into())
     };
     Ok(Some(api.service.access.authenticate(access_key, is_signed_by, |rights| rights.user.clone())?))
+}
+
+/// As [`authenticate`]. Fails on a connection that the user's quota has no room for.
+pub(crate) fn authenticate_on(
+    api: &ClassicApi,
+    frame: &Frame,
+    peer: &PeerInfo,
+) -> Result<Option<UserName>, Failure> {
+    let user = authenticate(api, frame)?;
+    if let Some(user) = user.as_ref().filter(|_| peer.account().is_none()) {
+        api.service.quotas.admit_connection(user.as_str(), peer.connection())?;
+        peer.admit(api.service.budget.accounts.of_user(user.as_str()));
+    }
+    Ok(user)
 }
 
 pub(crate) fn require(

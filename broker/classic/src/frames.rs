@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstay_messaging::UserName;
 use mainstay_node::connection::{Connection, PeerInfo};
 use mainstay_node::memory::{Account, Basis, Held, Purpose};
 use mainstay_port::PortRefusal;
@@ -99,11 +100,13 @@ fn classify<'a>(
     peer: &'a PeerInfo,
     newcomer: &'a Arc<Account>,
 ) -> &'a Arc<Account> {
+    let has_room =
+        |user: &UserName| api.service.quotas.try_admit_connection(user.as_str(), peer.connection()).is_ok();
     match access::authenticate(api, frame) {
-        Ok(Some(user)) => peer.admit(api.service.budget.accounts.of_user(user.as_str())),
+        Ok(Some(user)) if has_room(&user) => peer.admit(api.service.budget.accounts.of_user(user.as_str())),
         Ok(None) => peer.admit(Arc::clone(newcomer)),
         // Some clients never sign on their connection for routes.
-        Err(_) => {
+        Ok(Some(_)) | Err(_) => {
             peer.visitor.accept_request();
             newcomer
         }

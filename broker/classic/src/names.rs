@@ -56,7 +56,7 @@ async fn missing_topic(api: &ClassicApi, request: &Request, name: &str) -> Resul
         }
         api.service.catalog.new_by_use(name, TopicKind::Mixed).filter(|_| is_created_by_send)
     };
-    Ok(api.service.catalog.topic_or(name, new, request.deadline()).await?)
+    Ok(api.service.catalog.topic_for(request.user_name(), name, new, request.deadline()).await?)
 }
 
 /// Whether a producer or a consumer sends this request in order to work with a topic.
@@ -79,7 +79,7 @@ async fn unused_retry_topic(
     owner: &GroupName,
 ) -> Result<Topic, Failure> {
     let dead_letters = TopicName::dead_letter_queue_of(owner);
-    let topic = api.service.catalog.topic_or(dead_letters.as_str(), |_| None, request.deadline()).await;
+    let topic = api.service.catalog.existing_topic(dead_letters.as_str(), request.deadline()).await;
     let topic = topic.map_err(|error| match error.reason {
         Reason::TopicNotFound => Error::new(error.reason, format!("consumer group '{owner}' does not exist")),
         _ => error,
@@ -115,8 +115,13 @@ pub(crate) async fn group(api: &ClassicApi, request: &Request, name: &str) -> Re
     if let Some(group) = api.service.catalog.metadata().group(name) {
         return Ok(group.clone());
     }
-    Ok(Box::pin(api.service.catalog.group_or(name, Some(DeliveryOrder::Concurrent), request.deadline()))
-        .await?)
+    Ok(Box::pin(api.service.catalog.group_for(
+        request.user_name(),
+        name,
+        DeliveryOrder::Concurrent,
+        request.deadline(),
+    ))
+    .await?)
 }
 
 /// The group in the field `consumerGroup`.

@@ -13,7 +13,7 @@ pub(crate) async fn peek(api: &ClassicApi, request: &Request) -> Handled {
     let topic = names::topic(api, request, fields.text("topic")?, UserAction::Subscribe).await?;
     let group = fields.text("consumerGroup")?;
     access::require(api, request, UserAction::Subscribe, Resource::Group(group))?;
-    let group = service.catalog.group_or(group, None, request.deadline()).await?.name;
+    let group = service.catalog.existing_group(group, request.deadline()).await?.name;
     let queues = pop::selected_queues(api, request, &topic)?;
     let Peeked { messages, lag } =
         service.deliveries.peek((group, topic.name), queues, fields.required("maxMsgNums")?).await?;

@@ -125,7 +125,8 @@ pub(crate) async fn send(api: &ClassicApi, request: &Request) -> Handled {
     let sent = sent_messages(request)?;
     let measure = || {
         let bytes = sent.iter().map(|sent| sent.body.len() as u64).sum();
-        let memory = REQUEST_OVERHEAD + sent_properties(request).len() + request.body.len() + size_of_val(&*sent);
+        let memory =
+            REQUEST_OVERHEAD + sent_properties(request).len() + request.body.len() + size_of_val(&*sent);
         (Volume { messages: sent.len() as u64, bytes }, memory)
     };
     api.service.quotas.admit_send(request.user_name(), &topic.name, measure, request.deadline()).await?;
@@ -184,8 +185,9 @@ pub(crate) fn may_be_slowed(api: &ClassicApi, frame: &Frame) -> bool {
 /// The pause before the client gets `code`, if a quota has rejected its send.
 pub(crate) fn rejection_pause(api: &ClassicApi, request: &Request, code: i32) -> Option<RejectionPause> {
     let (sizes, times) = ((request.body.len(), 0), (request.received, request.deadline()));
-    (code == response::SYSTEM_BUSY)
-        .then(|| api.service.quotas.pause_rejection(request.user_name(), named_topic(request), sizes, times))?
+    (code == response::SYSTEM_BUSY).then(|| {
+        api.service.quotas.pause_rejection(request.user_name(), named_topic(request), sizes, times)
+    })?
 }
 
 fn send_response(

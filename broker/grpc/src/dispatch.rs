@@ -14,13 +14,14 @@ use mainstay_node::memory::Held;
 use mainstay_node::peers::clients::MAX_CALL_BYTES;
 use mainstay_proto::rocketmq::messaging_service_server::{MessagingService, MessagingServiceServer};
 use mainstay_proto::rocketmq::{Code, Status as WireStatus};
+use mainstay_service::Error;
 use prost::Message;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tower::Service;
 
 use crate::caller::Origin;
-use crate::memory::{MemoryLimited, Payer, RequestShape, pay_for_response, try_reserve_call};
+use crate::memory::{MemoryLimited, Payer, RequestShape, pay_for_response, reject_unread, try_reserve_call};
 use crate::transport::http2::{PendingResponse, Placement};
 use crate::transport::unary::RequestBody;
 use crate::transport::{http2, unary};
@@ -54,17 +55,25 @@ impl Dispatcher {
 
     /// The first call with a valid signature gives its connection an account. This grants no right: the service judges
     /// every call. A connection that never has one ends with the port's patience.
-    fn payer(&self, request: &Request<Incoming>) -> Payer {
+    ///
+    /// # Errors
+    /// The user has as many connections as its quota allows.
+    fn payer(&self, request: &Request<Incoming>) -> Result<Payer, Error> {
         let (peer, service) = (request.extensions().get::<PeerInfo>(), &self.api.service);
         if let Some(account) = peer.and_then(PeerInfo::account) {
-            return Payer::Client(Arc::clone(account));
+            return Ok(Payer::Client(Arc::clone(account)));
         }
         let account = match &self.api.authorizer {
             None => service.budget.accounts.of_connection(),
             Some(authorizer) => {
                 let knows_users = service.access.knows_users();
                 match authorizer.authenticate_stream(&MetadataMap::from_headers(request.headers().clone())) {
-                    Ok(session) => service.budget.accounts.of_user(session.user()),
+                    Ok(session) => {
+                        if let Some(peer) = peer {
+                            service.quotas.admit_connection(session.user(), peer.connection())?;
+                        }
+                        service.budget.accounts.of_user(session.user())
+                    }
                     Err(rejection) => {
                         let (code, message) = if knows_users {
                             (rejection.code, rejection.message.into_owned())
@@ -72,19 +81,29 @@ impl Dispatcher {
                             (Code::TooManyRequests, NOT_READY.to_owned())
                         };
                         let rejection = WireStatus { code: code.into(), message };
-                        return Payer::Stranger { share: service.budget.unsigned_calls.clone(), rejection };
+                        return Ok(Payer::Stranger {
+                            share: service.budget.unsigned_calls.clone(),
+                            rejection,
+                        });
                     }
                 }
             }
         };
-        Payer::Client(match peer {
+        Ok(Payer::Client(match peer {
             Some(peer) => Arc::clone(peer.admit(account)),
             None => account,
-        })
+        }))
     }
 
     fn answer(&self, request: Request<Incoming>) -> PendingResponse {
-        let payer = self.payer(&request);
+        let payer = match self.payer(&request) {
+            Ok(payer) => payer,
+            Err(error) => {
+                let status = WireStatus { code: Code::TooManyRequests.into(), message: error.to_string() };
+                let response = std::future::ready(Ok(reject_unread(request.uri().path(), status)));
+                return PendingResponse { response: Box::pin(response), placement: Placement::Connection };
+            }
+        };
         let mut request = request.map(RequestBody::new);
         let admit = |kind, message: &[u8]| match &payer {
             Payer::Client(account) => try_reserve_call(account, kind, message),

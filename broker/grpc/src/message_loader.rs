@@ -29,6 +29,7 @@ pub(crate) struct MessageLoader {
     pub(crate) store_host: String,
     /// `None` if another broker relays the messages to the client.
     pub(crate) connection: Option<ConnectionHandle>,
+    pub(crate) user: Option<String>,
     /// When the messages become visible to other consumers. `None` if the broker renews their visibility timeout.
     pub(crate) visible_again: Option<Instant>,
 }
@@ -89,7 +90,12 @@ impl MessageLoader {
             bytes += message.encoded_len();
             messages.push((delivery.handle, message));
         };
-        let reading = LoadOptions { connection: self.connection.as_ref(), codecs: Codecs::GRPC, until };
+        let reading = LoadOptions {
+            connection: self.connection.as_ref(),
+            user: self.user.as_deref(),
+            codecs: Codecs::GRPC,
+            until,
+        };
         let Ok((withheld, mut reservation)) =
             self.log.load_deliveries(&self.target, &mut remaining, reading, convert).await
         else {

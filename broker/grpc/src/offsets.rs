@@ -69,8 +69,9 @@ pub(crate) async fn update_offset(
 ) -> Result<(), CallError> {
     let (catalog, deadline) = (&api.service.catalog, caller.deadline());
     let topic = request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref());
-    let topic = catalog.topic(&full_name(topic), deadline).await?;
-    let group = catalog.group(&full_name(request.group.as_ref()), &topic, deadline).await?.name;
+    let topic = catalog.topic(&full_name(topic), caller.user(), deadline).await?;
+    let group =
+        catalog.group(&full_name(request.group.as_ref()), &topic, caller.user(), deadline).await?.name;
     let (offset, reader) = (parse_offset(request.offset)?, caller.require_client_id()?);
     let (target, queue) = find_queue(api, request.message_queue.as_ref(), deadline).await?;
     let local = || api.service.offsets.store(&reader, &group, &queue, offset, deadline);
@@ -92,7 +93,7 @@ pub(crate) async fn find_queue(
     deadline: Instant,
 ) -> Checked<(GroupId, TopicQueue)> {
     let queue = queue.ok_or_else(|| Rejection::new(Code::BadRequest, "message_queue is missing"))?;
-    let topic = api.service.catalog.topic_or(&full_name(queue.topic.as_ref()), |_| None, deadline).await?;
+    let topic = api.service.catalog.existing_topic(&full_name(queue.topic.as_ref()), deadline).await?;
     let broker = queue.broker.as_ref().map(|broker| broker.name.as_str()).unwrap_or_default();
     let target = match broker {
         "" => Some(api.service.config.group),

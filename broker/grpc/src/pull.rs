@@ -121,6 +121,8 @@ impl PullCall<'_> {
                 from,
                 filter: &self.filter,
                 max: batch_size(usize::try_from(self.request.batch_size).unwrap_or(0)),
+                user: self.caller.user(),
+                until: self.poll_end,
             };
             let scanned = self.scan(&request).await;
             let next = scanned.as_ref().ok().map(|scanned| scanned.pulled.next);
@@ -155,6 +157,7 @@ impl PullCall<'_> {
         };
         let reading = LoadOptions {
             connection: self.caller.connection.as_ref(),
+            user: request.user,
             codecs: Codecs::GRPC,
             until: lookup_end(self.poll_end),
         };

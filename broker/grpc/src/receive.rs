@@ -88,8 +88,11 @@ impl ReceiveCall<'_> {
         let &Self { api, caller, request, poll_end, visibility_timeout, .. } = self;
         let topic_resource = request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref());
         let (service, lookup_end) = (&api.service, lookup_end(poll_end));
-        let topic = service.catalog.topic(&full_name(topic_resource), lookup_end).await?;
-        let group = service.catalog.group(&full_name(request.group.as_ref()), &topic, lookup_end).await?;
+        let topic = service.catalog.topic(&full_name(topic_resource), caller.user(), lookup_end).await?;
+        let group = service
+            .catalog
+            .group(&full_name(request.group.as_ref()), &topic, caller.user(), lookup_end)
+            .await?;
         let target = DeliveryTarget { group: group.name, order: group.order, topic: topic.name };
         let poll = ReceiverPoll {
             client: caller.client_id().unwrap_or_default(),
@@ -110,6 +113,7 @@ impl ReceiveCall<'_> {
             visibility_timeout,
             attempt_id: request.attempt_id.clone().filter(|id| !id.is_empty()),
             by: caller.client_name(),
+            user: caller.user(),
         };
         let deliveries = tokio::select! {
             biased;
@@ -124,6 +128,7 @@ impl ReceiveCall<'_> {
             visibility_timeout,
             store_host: service.topology.store_host(),
             connection: caller.connection.clone(),
+            user: caller.user().map(str::to_owned),
             visible_again: (!is_renewed).then(|| Instant::now() + visibility_timeout),
         };
         self.load(loader, deliveries).await.map(ReceiveResponse::Local)

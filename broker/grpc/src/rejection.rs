@@ -91,7 +91,9 @@ const fn code_of(reason: Reason) -> Code {
         Reason::ReplicaTimeout => Code::SlavePersistenceTimeout,
         Reason::NoQuorum => Code::HaNotAvailable,
         // Clients back off only after this code. The protocol has none for a full disk.
-        Reason::Overloaded | Reason::NoMemoryForMessages => Code::TooManyRequests,
+        Reason::Overloaded | Reason::NoMemoryForMessages | Reason::OverQuota | Reason::OverReadQuota => {
+            Code::TooManyRequests
+        }
         Reason::CommandTooLarge | Reason::InvalidMessage(MessageField::Batch) => Code::PayloadTooLarge,
         Reason::Internal | Reason::Damaged | Reason::NotFound | Reason::FailedPrecondition => {
             Code::InternalServerError

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
 use mainstay_messaging::{Fingerprint, Publish, PublishTarget};
+use mainstay_node::metrics::Volume;
 use mainstay_node::spans;
 use mainstay_proto::rocketmq::{
     Code, Message, MessageType, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
@@ -14,8 +15,10 @@ use mainstay_proto::rocketmq::{
 };
 use mainstay_record::GroupId;
 use mainstay_service::{
-    Call, Error, Forwarding, MessageLimits, PendingSend, QueueChoice, Reason, Receipt, RetryRule,
+    Call, Error, Forwarding, MessageLimits, PendingSend, QueueChoice, Reason, Receipt, RejectionPause,
+    RetryRule,
 };
+use prost::Message as _;
 
 use crate::GrpcApi;
 use crate::caller::{Caller, Dialect};
@@ -30,6 +33,9 @@ use crate::rejection::{CallError, Checked, Rejection, combined, ok};
 const REPUBLISH_CLIENT_ID: &str = "mainstay-republish";
 /// Messages are proposed in batches of up to this many bytes of bodies.
 const MAX_BATCH_BYTES: usize = 8 << 20;
+/// Memory of a send besides its encoded request, in bytes: for the call, and for each decoded message.
+const CALL_OVERHEAD: usize = 2 << 10;
+const MESSAGE_OVERHEAD: usize = size_of::<Message>();
 
 /// A send to one topic.
 #[derive(Clone, Copy)]
@@ -55,7 +61,7 @@ pub(crate) async fn send(
         // Clients that send half messages can be asked about them later.
         api.producers.record_topic(client, topic);
     }
-    let placement = api.service.publisher.placement(topic, caller.deadline()).await?;
+    let placement = api.service.publisher.placement(topic, caller.user(), caller.deadline()).await?;
     let target = |message| placement.group_for(message_group(message));
     let first = target(&request.messages[0]);
     if request.messages.iter().all(|message| target(message) == first) {
@@ -69,6 +75,19 @@ pub(crate) fn count_failed_send(api: &GrpcApi, request: &SendMessageRequest, res
         let topic = full_name(request.messages.first().and_then(|message| message.topic.as_ref()));
         api.service.publisher.count_failure(&topic, code.as_str_name());
     }
+}
+
+/// The pause before the client gets this response, if a quota has rejected its send.
+pub(crate) fn rejection_pause(
+    api: &GrpcApi,
+    caller: &Caller,
+    request: &SendMessageRequest,
+    response: &SendMessageResponse,
+) -> Option<RejectionPause> {
+    response.status.as_ref().filter(|status| status.code() == Code::TooManyRequests && caller.hops == 0)?;
+    let topic = full_name(request.messages.first()?.topic.as_ref());
+    let sizes = (request.encoded_len(), response.encoded_len());
+    api.service.quotas.pause_rejection(caller.user(), &topic, sizes, (caller.received, caller.deadline()))
 }
 
 /// The leader is usually another broker, and a send is the only call by which every version of it takes a message.
@@ -111,7 +130,12 @@ impl<'a> SendCall<'a> {
     /// broker group that can leave.
     fn redirect(self) -> BoxFuture<'a, Result<SendMessageResponse, Error>> {
         Box::pin(async move {
-            let topic = self.api.service.catalog.topic(self.topic, self.caller.deadline()).await?;
+            let topic = self
+                .api
+                .service
+                .catalog
+                .topic(self.topic, self.caller.user(), self.caller.deadline())
+                .await?;
             self.to(self.api.service.publisher.next_initial_group(&topic)).await
         })
     }
@@ -136,7 +160,13 @@ impl<'a> SendCall<'a> {
     /// On the leader.
     async fn store(self) -> Result<SendMessageResponse, Error> {
         let (service, messages) = (&self.api.service, &self.request.messages);
-        let topic = service.catalog.topic(self.topic, self.caller.deadline()).await?;
+        let topic = service.catalog.topic(self.topic, self.caller.user(), self.caller.deadline()).await?;
+        let measure = || {
+            let bytes = messages.iter().map(|message| message.body.len() as u64).sum();
+            let memory = CALL_OVERHEAD + self.request.encoded_len() + messages.len() * MESSAGE_OVERHEAD;
+            (Volume { messages: messages.len() as u64, bytes }, memory)
+        };
+        service.quotas.admit_send(self.caller.user(), &topic.name, measure, self.caller.deadline()).await?;
         let mut pending =
             service.publisher.begin(&topic, messages.len(), QueueChoice::ByBroker, &MessageLimits::GRPC)?;
         let (mut entries, mut has_proposed) = (Vec::with_capacity(messages.len()), false);

@@ -59,9 +59,16 @@ impl MessagingService for ClientService {
     async fn send_message(&self, request: Request<SendMessageRequest>) -> RpcResult<SendMessageResponse> {
         let call = open_call(&self.api, request, self.origin).await;
         let sent = call.run(|caller, request| send::send(&self.api, caller, request)).await;
-        let response = call.answer(sent, |status| send::rejected(&call.request, status))?;
+        let mut response = call.answer(sent, |status| send::rejected(&call.request, status))?;
         if self.origin == Origin::Client {
             send::count_failed_send(&self.api, &call.request, response.get_ref());
+        }
+        let pause = |caller: &_, request: &_| {
+            Ok(send::rejection_pause(&self.api, caller, request, response.get_ref()))
+        };
+        if let Ok(Some(pause)) = call.run_now(pause) {
+            // The memory of the request can only be released further out.
+            response.extensions_mut().insert(Arc::new(pause));
         }
         Ok(response)
     }

@@ -35,6 +35,10 @@ pub enum Reason {
     Overloaded,
     /// Other consumers use the memory for messages.
     NoMemoryForMessages,
+    /// A user or a topic sends faster than its quota allows, or the user has too many connections.
+    OverQuota,
+    /// A user or a topic is read faster than its quota allows.
+    OverReadQuota,
     CommandTooLarge,
     Internal,
     /// A file cannot be read.

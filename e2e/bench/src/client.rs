@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use mainstay_client::request::resource;
 use mainstay_client::{Client, ensure_ok};
 use mainstay_proto::control::admin_client::AdminClient;
-use mainstay_proto::control::{CreateTopicRequest, Topic, TopicType};
+use mainstay_proto::control::{CreateTopicRequest, RateLimits, Topic, TopicType, UpdateTopicRequest};
 use mainstay_proto::rocketmq::{EndTransactionRequest, Message, TransactionResolution};
 use tonic::transport::{Channel, Endpoint};
 
@@ -47,6 +47,16 @@ impl BrokerClient {
         let topic = Topic { name: name.to_owned(), r#type: kind.into(), queues, ..Topic::default() };
         let request = CreateTopicRequest { topic: Some(topic) };
         self.admin.clone().create_topic(request).await.with_context(|| format!("create topic {name}"))?;
+        Ok(())
+    }
+
+    pub(crate) async fn set_quota(&self, topic: &str, quota: RateLimits) -> anyhow::Result<()> {
+        let request = UpdateTopicRequest { name: topic.to_owned(), quota: Some(quota), ..Default::default() };
+        self.admin
+            .clone()
+            .update_topic(request)
+            .await
+            .with_context(|| format!("set the quota of {topic}"))?;
         Ok(())
     }
 

@@ -21,6 +21,7 @@ mod log;
 mod memory;
 mod network;
 mod process;
+mod quota;
 mod report;
 mod restart;
 mod simple_consumer;
@@ -70,6 +71,8 @@ enum Command {
     Restart(Restart),
     /// Measure sends beside many topics, connections, timers and stored messages.
     Flat(Flat),
+    /// Measure a quiet sender beside 16 senders of 4 MiB, with and without a quota for those.
+    Quota(Quota),
     /// Measure this build of the broker beside another one.
     Compare(Compare),
     /// Measure Mainstay beside Apache RocketMQ. Its gRPC port listens on all interfaces.
@@ -154,6 +157,15 @@ struct Flat {
 }
 
 #[derive(Debug, Args)]
+struct Quota {
+    /// Duration of the measurement with the quota in seconds. The others take a quarter of that.
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+}
+
+#[derive(Debug, Args)]
 struct Compare {
     /// The other broker program.
     #[arg(long)]
@@ -184,6 +196,9 @@ async fn main() -> anyhow::Result<()> {
         }
         Command::Flat(Flat { millions, seconds, rounds }) => {
             flat::measure(broker, directory, &Workload::usual(seconds), rounds, millions).await
+        }
+        Command::Quota(Quota { seconds, rounds }) => {
+            quota::measure(broker, directory, Duration::from_secs(seconds), rounds).await
         }
         Command::Compare(Compare { with, seconds, rounds }) => {
             compare::measure([broker, &with], directory, &Workload::usual(seconds), rounds).await

@@ -130,7 +130,7 @@ pub(super) async fn delete(api: &ClassicApi, request: &Request) -> Handled {
 
 pub(super) async fn one_config(api: &ClassicApi, request: &Request) -> Handled {
     let name = request.fields.text("group")?;
-    Ok(ok_json(config(&api.service.catalog.group_or(name, None, request.deadline()).await?)))
+    Ok(ok_json(config(&api.service.catalog.existing_group(name, request.deadline()).await?)))
 }
 
 pub(super) fn all_configs(api: &ClassicApi) -> Response {

@@ -112,7 +112,7 @@ async fn existing_group(
     request: &Request,
     field: &'static str,
 ) -> Result<GroupName, Failure> {
-    Ok(api.service.catalog.group_or(request.fields.text(field)?, None, request.deadline()).await?.name)
+    Ok(api.service.catalog.existing_group(request.fields.text(field)?, request.deadline()).await?.name)
 }
 
 pub(super) async fn groups_of_topic(api: &ClassicApi, request: &Request) -> Handled {

@@ -131,7 +131,9 @@ impl TopicChange {
         if name.is_derived() {
             let queues = api.service.config.initial_groups();
             let new = |name: &TopicName| name.retry_group().map(|_| (TopicKind::Mixed, queues));
-            return Ok(catalog.topic_or(name.as_str(), new, request.deadline()).await?);
+            return Ok(catalog
+                .topic_for(request.user_name(), name.as_str(), new, request.deadline())
+                .await?);
         }
         // Only a FIFO topic keeps its list of queues when the cluster gets another broker group.
         let kind =

@@ -112,7 +112,7 @@ pub(super) async fn delete(api: &ClassicApi, request: &Request) -> Handled {
         return Ok(ok().into());
     }
     if let Some(group) = name.retry_group() {
-        return match api.service.catalog.group_or(group.as_str(), None, request.deadline()).await {
+        return match api.service.catalog.existing_group(group.as_str(), request.deadline()).await {
             Ok(_) if api.service.config.group == GroupId::METADATA => {
                 Err(impossible(format!("topic '{name}' is deleted with its consumer group")))
             }

@@ -7,5 +7,5 @@ mod requests;
 mod responses;
 
 pub(crate) use self::decoded_size::{DecodedSize, RequestShape};
-pub(crate) use self::requests::{MemoryLimited, Payer, try_reserve_call};
+pub(crate) use self::requests::{MemoryLimited, Payer, reject_unread, try_reserve_call};
 pub(crate) use self::responses::pay_for_response;

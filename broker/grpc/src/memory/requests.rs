@@ -3,6 +3,7 @@
 //! A call pays for its headers until its message comes, then for the message as it is decoded, and for a large response
 //! until the client has read it.
 
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,6 +15,7 @@ use mainstay_node::connection::PeerInfo;
 use mainstay_node::memory::{Account, Basis, Held, Purpose, Share};
 use mainstay_port::PortRefusal;
 use mainstay_proto::rocketmq::{Code, SendMessageResponse, Status as WireStatus};
+use mainstay_service::RejectionPause;
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
@@ -64,7 +66,7 @@ impl<S> MemoryLimited<S> {
 
 impl<S> Service<Request<Body>> for MemoryLimited<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
@@ -78,8 +80,7 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         let now = Instant::now();
-        // Clients take the receipt handle from this response whatever its code, and the generic response has none.
-        let keeps_handle = parts.uri.path().ends_with("/ChangeInvisibleDuration");
+        let keeps_handle = keeps_handle(parts.uri.path());
         parts.extensions.insert(ReceivedAt(now));
         let peer = parts.extensions.get::<PeerInfo>();
         let headers = parts.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
@@ -111,12 +112,17 @@ where
         let (reserved, refused) = (Arc::clone(&limited.reserved), Arc::clone(&limited.refused));
         let response = self.inner.call(Request::from_parts(parts, Body::new(limited)));
         Box::pin(async move {
-            let answer = response.await;
+            let Ok(mut answer) = response.await;
             let memory = if kind == CallKind::Stream { None } else { reserved.lock().take() };
+            if let Some(pause) = answer.extensions_mut().remove::<Arc<RejectionPause>>() {
+                drop(memory);
+                pause.wait().await;
+                return Ok(keep_until_read(answer, pause, CALL_BYTES));
+            }
             // RocketMQ clients back off before a retry only after this code.
             let is_refused = refused.load(Ordering::Relaxed) && !keeps_handle;
-            let answer = if is_refused { answer.map(|_| refusal_response(own_refusal)) } else { answer };
-            answer.map(|response| match memory {
+            let response = if is_refused { refusal_response(own_refusal) } else { answer };
+            Ok(match memory {
                 // A broker that has just started accepts the stream once it knows the user. A rejection has only
                 // headers.
                 _ if kind == CallKind::Stream => response,
@@ -129,6 +135,19 @@ where
     }
 }
 
+/// Clients take the receipt handle from this call's response whatever its code, and the generic response has none.
+fn keeps_handle(path: &str) -> bool {
+    path.ends_with("/ChangeInvisibleDuration")
+}
+
+/// Rejects any call without reading it.
+pub(crate) fn reject_unread(path: &str, status: WireStatus) -> Response<Body> {
+    if keeps_handle(path) {
+        return Status::resource_exhausted(status.message).into_http();
+    }
+    refusal_response(Some(status))
+}
+
 /// A response for any call, by default `TOO_MANY_REQUESTS`: every response message has its status in the first field.
 fn refusal_response(status: Option<WireStatus>) -> Response<Body> {
     let status = status
@@ -138,7 +157,6 @@ fn refusal_response(status: Option<WireStatus>) -> Response<Body> {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::time::Duration;
 
     use bytes::Bytes;

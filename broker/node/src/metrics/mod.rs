@@ -35,9 +35,9 @@ use prometheus_client::registry::Registry;
 use prometheus_client::registry::Unit;
 
 pub(crate) use self::traffic::Traffic;
-pub use self::traffic::{Flow, FlowCount, Volume};
+pub use self::traffic::{Flow, FlowCount, MAX_SERIES, Volume};
 use self::traffic_report::TrafficReport;
-use self::traffic_report::family;
+pub use self::traffic_report::family;
 use crate::host::GroupHandle;
 use crate::memory::Budget;
 use crate::memory::Share;

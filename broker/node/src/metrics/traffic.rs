@@ -15,13 +15,13 @@ use mainstay_messaging::TopicName;
 use parking_lot::Mutex;
 
 /// Entries of one table. An entry takes about 100 bytes, and up to 2 KiB in the answer to a scrape.
-pub(super) const MAX_SERIES: usize = 10_000;
+pub const MAX_SERIES: usize = 10_000;
 
 /// Messages and the bytes of their bodies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Volume {
-    pub(super) messages: u64,
-    pub(super) bytes: u64,
+    pub messages: u64,
+    pub bytes: u64,
 }
 
 impl Volume {
@@ -30,7 +30,7 @@ impl Volume {
         self.bytes += message.body.len() as u64;
     }
 
-    const fn merge(&mut self, other: Self) {
+    pub const fn merge(&mut self, other: Self) {
         self.messages += other.messages;
         self.bytes += other.bytes;
     }

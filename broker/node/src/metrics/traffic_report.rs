@@ -113,7 +113,7 @@ fn labels<'a>(group: &'a GroupName, topic: &'a TopicName) -> [(&'static str, &'a
 }
 
 /// Encodes a metric with one sample for each set of labels. A metric without samples is left out.
-pub(super) fn family<'a, const LABELS: usize>(
+pub fn family<'a, const LABELS: usize>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt;
 use mainstay_messaging::{
     ChangeUser, Command, CreateGroup, CreateTopic, CreateUser, DeleteGroup, DeleteTopic, DeleteUser,
     GroupName, Outcome, TopicName, UserName,
@@ -104,7 +105,11 @@ impl Definitions {
 
     /// Also succeeds if another call has created the entry with other settings in the meantime.
     pub(super) async fn create_from_any_broker(&self, create: Command, deadline: Instant) -> Result<()> {
-        self.on_leader(create, RetryRule::Idempotent, deadline).await
+        self.on_leader(create, RetryRule::Idempotent, deadline).await.map_err(|error| match error.reason {
+            // The admin API has one code for both reasons, and a client must get the same one from every broker.
+            Reason::FailedPrecondition => Error::new(Reason::Forbidden, error.message),
+            _ => error,
+        })
     }
 
     async fn create(&self, command: Command, deadline: Instant) -> Result<bool> {
@@ -121,7 +126,7 @@ impl Definitions {
     async fn propose(&self, mut command: Command, deadline: Instant) -> Result<Outcome> {
         if command.needs_changes() {
             self.store.require_serving()?;
-            if let Err(error) = Box::pin(self.broker_groups.require_upgraded(deadline)).await {
+            if let Err(error) = self.broker_groups.require_upgraded(deadline).boxed().await {
                 match &mut command {
                     Command::CreateTopic(create) => create.owner = None,
                     Command::CreateGroup(create) | Command::AutoCreateGroup(create) => create.owner = None,

@@ -109,17 +109,13 @@ impl Catalog {
         may_create.then_some((kind, self.config.topics.queues))
     }
 
-    /// The topic with this name. If it is missing, `new` may give the type and the queues to create it with.
-    pub async fn topic_or(
-        &self,
-        name: &str,
-        new: impl Fn(&TopicName) -> Option<(TopicKind, u32)>,
-        deadline: Instant,
-    ) -> Result<Topic> {
-        self.topic_for(None, name, new, deadline).await
+    /// The topic with this name. A missing one is not created.
+    pub async fn existing_topic(&self, name: &str, deadline: Instant) -> Result<Topic> {
+        self.entry(name, deadline, |_| None).await
     }
 
-    /// As [`Self::topic_or`]. A new topic counts against the quota of `user`, unless the brokers need it themselves.
+    /// The topic with this name. If it is missing, `new` may give the type and the queues to create it with. It then
+    /// counts against the quota of `user`, unless it belongs to a consumer group or is the trace topic.
     pub async fn topic_for(
         &self,
         user: Option<&str>,
@@ -167,14 +163,9 @@ impl Catalog {
         self.entry(name, deadline, |name| create_group_command(&self.config, &name, order, user)).await
     }
 
-    /// The consumer group with this name. If it is missing, it is created only with an `order`.
-    pub async fn group_or(
-        &self,
-        name: &str,
-        order: Option<DeliveryOrder>,
-        deadline: Instant,
-    ) -> Result<ConsumerGroup> {
-        self.entry(name, deadline, |name| create_group_command(&self.config, &name, order?, None)).await
+    /// The consumer group with this name. A missing one is not created.
+    pub async fn existing_group(&self, name: &str, deadline: Instant) -> Result<ConsumerGroup> {
+        self.entry(name, deadline, |_| None).await
     }
 
     /// The consumer group with this name. It is created if it does not exist, whatever the configuration says.

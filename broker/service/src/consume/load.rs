@@ -17,6 +17,7 @@ use super::offsets::PullRequest;
 use crate::compression::Codecs;
 use crate::error::{Error, Reason, Result};
 use crate::publish::limits::{MAX_BODY_BYTES, MAX_PROPERTY_BYTES};
+use crate::quota::Quotas;
 
 /// Each message is in memory twice: as read from the log, and as encoded for the client.
 pub const COPIES_PER_MESSAGE: usize = 2;
@@ -47,6 +48,7 @@ impl PartSize {
 pub struct Loader {
     replica: GroupHandle,
     memory: AnswerShares,
+    quotas: Quotas,
 }
 
 /// For whom messages are loaded.
@@ -54,6 +56,8 @@ pub struct Loader {
 pub struct LoadOptions<'a> {
     /// `None` if another broker relays the messages to the client.
     pub connection: Option<&'a ConnectionHandle>,
+    /// The user whose quota counts the messages.
+    pub user: Option<&'a str>,
     pub codecs: Codecs,
     /// The end of the wait for memory.
     pub until: Instant,
@@ -62,8 +66,8 @@ pub struct LoadOptions<'a> {
 type Loaded = Vec<std::result::Result<StoredMessage, LoadError>>;
 
 impl Loader {
-    pub(crate) const fn new(replica: GroupHandle, memory: AnswerShares) -> Self {
-        Self { replica, memory }
+    pub(crate) const fn new(replica: GroupHandle, memory: AnswerShares, quotas: Quotas) -> Self {
+        Self { replica, memory, quotas }
     }
 
     /// Loads the first of `deliveries`, removes them, and passes each readable message to `deliver`.
@@ -85,6 +89,7 @@ impl Loader {
             deliver(delivery, stored);
         });
         self.replica.traffic().delivered(&target.group, &target.topic, volume);
+        self.quotas.count_read(reading.user, &target.topic, volume);
         Ok((withheld, memory))
     }
 
@@ -120,6 +125,7 @@ impl Loader {
         }
         pulled.next = unseen.next().map_or(pulled.next, |queued| queued.offset);
         self.replica.traffic().delivered(request.group, &request.queue.topic, volume);
+        self.quotas.count_read(reading.user, &request.queue.topic, volume);
         Ok(memory)
     }
 

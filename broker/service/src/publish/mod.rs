@@ -52,12 +52,12 @@ impl Publisher {
         Self { config, store, catalog, round_robin: RoundRobin::default() }
     }
 
-    pub async fn placement(&self, topic: &str, deadline: Instant) -> Result<GroupChoice> {
+    pub async fn placement(&self, topic: &str, user: Option<&str>, deadline: Instant) -> Result<GroupChoice> {
         let (own, initial_groups) = (self.config.group, self.config.initial_groups());
         if initial_groups == 1 && own == GroupId::METADATA {
             return Ok(GroupChoice { topic: None, initial_groups, any: own });
         }
-        let topic = self.catalog.topic(topic, deadline).await?;
+        let topic = self.catalog.topic(topic, user, deadline).await?;
         let any =
             if topic.queues_in(own, initial_groups) > 0 { own } else { self.next_initial_group(&topic) };
         Ok(GroupChoice { topic: Some(topic), initial_groups, any })

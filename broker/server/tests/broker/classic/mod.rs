@@ -3,6 +3,7 @@
 mod access;
 mod addresses;
 mod both_protocols;
+mod changes;
 mod client;
 mod connections;
 mod consumers;
@@ -14,6 +15,7 @@ mod namespaces;
 mod offsets;
 mod pop;
 mod producers;
+mod quotas;
 mod same_rules;
 mod strangers;
 mod tools;

@@ -84,6 +84,9 @@ pub(crate) struct Group {
     secrets: Vec<tempfile::NamedTempFile>,
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
+    /// The id of this broker group, and the cluster's other group as its entry in `[[groups]]`.
+    id: u32,
+    other_group: Option<String>,
 }
 
 impl Group {
@@ -104,50 +107,76 @@ impl Group {
             std::fs::write(secret.path(), SECRET).unwrap();
             secrets.push(secret);
         }
-        Self { network: Network::between(plan.members).await, plan, secrets, nodes }
+        Self { network: Network::between(plan.members).await, plan, secrets, nodes, id: 0, other_group: None }
+    }
+
+    /// Creates the two broker groups of one cluster without starting them.
+    pub(crate) async fn prepare_pair(plan: Plan) -> [Self; 2] {
+        let (mut first, mut second) = (Self::prepare(plan.clone()).await, Self::prepare(plan).await);
+        second.id = 1;
+        second.nodes.iter_mut().for_each(|node| node.name = format!("second-{}", node.name));
+        let entry = |group: &Self| group.entry(|node| (node + 1) % group.nodes.len());
+        (first.other_group, second.other_group) = (Some(entry(&second)), Some(entry(&first)));
+        [first, second]
     }
 
     /// Starts all nodes. In mode raft, node 0 is elected and the others follow it.
     pub(crate) async fn start(plan: Plan) -> Self {
         let mut group = Self::prepare(plan).await;
-        for index in 0..group.nodes.len() {
-            group.start_node(index).await;
-        }
-        if group.plan.replication.contains("raft") && group.plan.first_members >= group.nodes.len() {
-            group.lead(0).await;
-            group.until_all_follow().await;
-        }
+        group.start_all().await;
         group
+    }
+
+    pub(crate) async fn start_all(&mut self) {
+        for index in 0..self.nodes.len() {
+            self.start_node(index).await;
+        }
+        if self.plan.replication.contains("raft") && self.plan.first_members >= self.nodes.len() {
+            self.lead(0).await;
+            self.until_all_follow().await;
+        }
+    }
+
+    /// This group in `[[groups]]`. Each member has the address at which the node `seen_by(member)` reaches it.
+    fn entry(&self, seen_by: impl Fn(usize) -> usize) -> String {
+        let members: Vec<String> = (0..self.nodes.len())
+            .take(self.plan.first_members)
+            .map(|node| {
+                let address = self.network.address(seen_by(node), node).unwrap_or_else(|| "127.0.0.1:1".to_owned());
+                format!("{{name = \"{}\", address = \"{address}\"}}", self.nodes[node].name)
+            })
+            .collect();
+        let (id, number) = (self.id, self.id + 1);
+        format!(
+            "[[groups]]\nid = {id}\naddress = \"127.0.0.1:{number}\"\nclassic_address = \"192.0.2.{number}:9876\"\n\
+             members = [{}]\n",
+            members.join(", ")
+        )
     }
 
     /// The configuration of a node. It connects to the others through [`Self::network`].
     pub(crate) fn config(&self, index: usize) -> Config {
-        let members: Vec<String> = (0..self.nodes.len())
-            .take(self.plan.first_members)
-            .map(|other| {
-                let address = self.network.address(index, other).unwrap_or_else(|| "127.0.0.1:1".to_owned());
-                format!("{{name = \"{}\", address = \"{address}\"}}", self.nodes[other].name)
-            })
-            .collect();
+        let mut groups: Vec<String> = self.other_group.iter().cloned().collect();
+        groups.insert(self.id as usize, self.entry(|_| index));
         let segments =
             if self.plan.storage.contains("segment_bytes") { "" } else { "segment_bytes = \"1MiB\"" };
         let text = format!(
-            "cluster = \"test\"\ngroup = 0\nmember = \"{}\"\ndata = \"/data\"\n\
+            "cluster = \"test\"\ngroup = {}\nmember = \"{}\"\ndata = \"/data\"\n\
              [replication]\n{}\n[flush]\n{}\n[storage]\n{segments}\n{}\n\
              [listen]\nclient = \"127.0.0.1:0\"\ninternal = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:0\"\n\
-             classic = \"127.0.0.1:0\"\n[internal]\n{}\n\
-             [[groups]]\nid = 0\naddress = \"127.0.0.1:1\"\nclassic_address = \"192.0.2.1:9876\"\n\
-             members = [{}]\n",
+             classic = \"127.0.0.1:0\"\n[internal]\n{}\n{}",
+            self.id,
             self.nodes[index].name,
             self.plan.replication,
             self.plan.flush,
             self.plan.storage,
             self.credentials(index),
-            members.join(", ")
+            groups.concat()
         );
         let mut config = Config::parse(&text, None).unwrap();
         self.plan.set_times(&mut config);
         config.limits.state_memory = self.plan.state_memory.unwrap_or(config.limits.state_memory);
+        config.topics.auto_create = self.plan.auto_create;
         if self.plan.auth {
             crate::users::with_auth(&mut config);
         }
@@ -249,7 +278,7 @@ impl Group {
     }
 }
 
-type Authorised = tonic::service::interceptor::InterceptedService<Channel, Token>;
+pub(crate) type Authorised = tonic::service::interceptor::InterceptedService<Channel, Token>;
 type Control = ControlClient<Authorised>;
 
 #[derive(Clone)]

@@ -31,6 +31,8 @@ pub(crate) struct Plan {
     pub(crate) state_memory: Option<u64>,
     /// Whether clients need credentials.
     pub(crate) auth: bool,
+    /// Whether clients create topics by using them.
+    pub(crate) auto_create: bool,
 }
 
 impl Plan {
@@ -50,6 +52,7 @@ impl Plan {
             storage: "",
             state_memory: None,
             auth: false,
+            auto_create: false,
         }
     }
 
