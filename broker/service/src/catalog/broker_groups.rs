@@ -15,7 +15,7 @@ use tracing::{debug, info};
 
 use super::APPLIED_POLL_INTERVAL;
 use crate::error::{Error, Reason, Result};
-use crate::leader::admin::{ADMIN_TIMEOUT, forwarded, rejection};
+use crate::leader::admin::{ADMIN_TIMEOUT, NOT_UPGRADED, forwarded, rejection};
 use crate::leader::{LeaderRouter, RetryRule};
 use crate::store::Store;
 use crate::topology::Topology;
@@ -88,8 +88,7 @@ impl BrokerGroups {
                 }
             }
             let text = format!(
-                "this is possible once all brokers are upgraded, and broker group {group} has not confirmed that; \
-                 nothing was stored"
+                "{NOT_UPGRADED}, and broker group {group} has not confirmed that; nothing was stored"
             );
             Err(Error::new(Reason::NoQuorum, text))
         };

@@ -16,6 +16,8 @@ use crate::error::{Error, Reason, Result};
 
 /// Timeout of an admin call, including the search for the leader.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Begins the rejection of a change that some broker group would not understand.
+pub(crate) const NOT_UPGRADED: &str = "this is possible once all brokers are upgraded";
 /// Marks a call that another broker has forwarded. The call concerns only the broker group of the receiver.
 const FORWARDED_HEADER: &str = "x-mainstay-passed-on";
 
@@ -76,6 +78,7 @@ pub(crate) fn rejection(status: &Status) -> Error {
         Code::ResourceExhausted => Reason::Overloaded,
         Code::FailedPrecondition => Reason::FailedPrecondition,
         Code::NotFound => Reason::NotFound,
+        Code::Unavailable => Reason::NoQuorum,
         // The client's own credentials are right, and clients try again after a timeout.
         Code::Unauthenticated => Reason::Timeout,
         _ => Reason::Internal,
@@ -92,6 +95,8 @@ fn responded<T>(response: Responded<T>, is_read: bool) -> std::result::Result<Re
         Err(status) => of_change(status),
     };
     match status.code() {
+        // The leader itself has answered, and the caller needs its reason.
+        Code::Unavailable if status.message().starts_with(NOT_UPGRADED) => Ok(Err(status)),
         Code::Unavailable | Code::Unimplemented => Err(NoResponse::NotExecuted),
         Code::Cancelled | Code::DeadlineExceeded => Err(NoResponse::Unknown(status.message().to_owned())),
         _ => Ok(Err(status)),

@@ -142,7 +142,8 @@ impl Group {
         let members: Vec<String> = (0..self.nodes.len())
             .take(self.plan.first_members)
             .map(|node| {
-                let address = self.network.address(seen_by(node), node).unwrap_or_else(|| "127.0.0.1:1".to_owned());
+                let address =
+                    self.network.address(seen_by(node), node).unwrap_or_else(|| "127.0.0.1:1".to_owned());
                 format!("{{name = \"{}\", address = \"{address}\"}}", self.nodes[node].name)
             })
             .collect();
