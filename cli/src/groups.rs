@@ -280,6 +280,7 @@ pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) 
                 retry: retries.policy().or_else(|| retry_default.then(RetryPolicy::default)),
                 paused: None,
                 rejects_broadcasting: broadcasting.map(|given| given == Broadcasting::Rejected),
+                enforces_start: None,
             };
             ensure!(request != unchanged, "nothing to change: give at least one option");
             update(&mut admin, request, "updated", format).await

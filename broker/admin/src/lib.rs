@@ -255,8 +255,16 @@ impl Admin for AdminService {
         members::abandon(self, request).await
     }
 
-    async fn report_metadata(&self, request: Request<ReportMetadataRequest>) -> Answer<ReportMetadataResponse> {
-        self.service.broker_groups.own_report(request.into_inner()).await.map(Response::new).map_err(status_of)
+    async fn report_metadata(
+        &self,
+        request: Request<ReportMetadataRequest>,
+    ) -> Answer<ReportMetadataResponse> {
+        self.service
+            .broker_groups
+            .own_report(request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(status_of)
     }
 
     async fn watch_metadata(&self, request: Request<WatchMetadataRequest>) -> Answer<WatchMetadataResponse> {

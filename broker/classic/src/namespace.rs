@@ -25,6 +25,9 @@ const NAME_FIELDS: [&str; 4] = ["topic", "consumerGroup", "producerGroup", "grou
 /// The same for JSON bodies. `c` and `t` are in batch acknowledgements.
 const NAME_KEYS: [&str; 6] = ["topic", "consumerGroup", "groupName", "group", "c", "t"];
 const NAME_PROPERTIES: [&str; 2] = [PRODUCER_GROUP, RETRY_TOPIC];
+/// A parsed body takes about 700 bytes for each object, and 32 for each other value.
+const MAX_JSON_OBJECTS: usize = 4096;
+const MAX_JSON_BYTES: usize = 256 << 10;
 
 /// Where a frame has names, besides its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,9 +106,19 @@ impl Namespace {
                 .then(|| full(value))
         });
         if names == Names::Json {
+            let objects = request.body.iter().filter(|byte| **byte == b'{').count();
+            require_within("number of JSON objects with namespaceV2", objects, MAX_JSON_OBJECTS)?;
+            require_within("length of the body with namespaceV2", request.body.len(), MAX_JSON_BYTES)?;
             let mut json = body::decode(&request.body)?;
             rename_json(&mut json, &full);
-            request.body = json.to_string().into();
+            let renamed = json.to_string();
+            // The request has reserved memory for its original size.
+            require_within(
+                "length of the body with full names",
+                renamed.len(),
+                4 * request.body.len() + 1024,
+            )?;
+            request.body = renamed.into();
         }
         Ok(())
     }
@@ -131,7 +144,7 @@ impl Namespace {
     }
 
     /// RocketMQ's own topics and groups belong to no namespace.
-    fn full(&self, name: &str, cluster: &str) -> String {
+    pub(crate) fn full(&self, name: &str, cluster: &str) -> String {
         if ["", DEFAULT_TOPIC, TRACE_TOPIC, INNER_PRODUCER_GROUP].contains(&name)
             || name.strip_prefix(cluster) == Some(REPLY_TOPIC_SUFFIX)
         {
@@ -168,6 +181,10 @@ impl Namespace {
     }
 }
 
+const fn require_within(field: &'static str, found: usize, max: usize) -> Result<(), WireError> {
+    if found > max { Err(WireError::TooLarge { field, found, max }) } else { Ok(()) }
+}
+
 /// Splits a name after the prefix of a retry or dead-letter topic, which may be empty.
 fn split_derived(name: &str) -> (&str, &str) {
     let split = |prefix| Some((prefix, name.strip_prefix(prefix)?));
@@ -186,8 +203,11 @@ fn map_fields(fields: &Fields, replace: impl Fn(&str, &str) -> Option<String>) -
 /// Keeps properties of any length, so that the limits of a send reject what is too long.
 fn rename_properties(text: &str, rename: impl Fn(&str) -> String) -> String {
     let mut renamed = String::with_capacity(text.len());
+    // Only the first property of each name is renamed, so that repeating one does not multiply the text.
+    let mut pending = NAME_PROPERTIES.map(Some);
     for (name, value) in properties(text) {
-        let new = NAME_PROPERTIES.contains(&name).then(|| rename(value));
+        let first = pending.iter_mut().find_map(|pending| pending.take_if(|pending| *pending == name));
+        let new = first.map(|_| rename(value));
         renamed.extend([name, "\u{1}", new.as_deref().unwrap_or(value), "\u{2}"]);
     }
     renamed

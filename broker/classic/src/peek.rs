@@ -1,6 +1,7 @@
 //! Questions of POP consumers that deliver nothing: which messages come next, and whether there are any.
 
 use mainstay_messaging::{Resource, UserAction};
+use mainstay_node::metrics::Volume;
 use mainstay_remoting::{Frame, response};
 use mainstay_service::{Codecs, Peeked};
 
@@ -16,7 +17,7 @@ pub(crate) async fn peek(api: &ClassicApi, request: &Request) -> Handled {
     let group = service.catalog.existing_group(group, request.deadline()).await?.name;
     let queues = pop::selected_queues(api, request, &topic)?;
     let Peeked { messages, lag } =
-        service.deliveries.peek((group, topic.name), queues, fields.required("maxMsgNums")?).await?;
+        service.deliveries.peek((group, topic.name.clone()), queues, fields.required("maxMsgNums")?).await?;
     let frame = |code| {
         Frame::new(code).with("popTime", 0).with("invisibleTime", 0).with("reviveQid", 0).with("restNum", lag)
     };
@@ -25,10 +26,12 @@ pub(crate) async fn peek(api: &ClassicApi, request: &Request) -> Handled {
     }
     let records: Vec<_> = messages.iter().map(|(_, queued)| queued.record).collect();
     let (loaded, memory) = Box::pin(service.loader.load(&records, request.reading(Codecs::CLASSIC))).await?;
-    let mut writer = message::message_writer(api, request.store_host);
+    let (mut writer, mut volume) = (message::message_writer(api, request.store_host), Volume::default());
     for (stored, (queue, queued)) in loaded.iter().zip(&messages) {
+        volume.add(&stored.publish);
         writer.push(&stored.publish, Some(queue), *queued);
     }
+    service.quotas.admit_shown(request.user_name(), &topic.name, volume).await?;
     Ok(writer.finish(frame(response::SUCCESS), memory))
 }
 

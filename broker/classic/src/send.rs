@@ -21,6 +21,7 @@ use crate::dispatch::REPUBLISH;
 use crate::exchange::{ConnectionEnds, Failure, Handled, Request, ok, reject};
 use crate::frames::REQUEST_OVERHEAD;
 use crate::message::{Envelope, PRODUCER_GROUP, REGION, UNIQUE_KEY, decoded_bytes, illegal};
+use crate::namespace::Namespace;
 use crate::reply::REPLY_TO_CLIENT;
 use crate::send_back::OwnRetries;
 use crate::session::Session;
@@ -125,8 +126,7 @@ pub(crate) async fn send(api: &ClassicApi, request: &Request) -> Handled {
     let sent = sent_messages(request)?;
     let measure = || {
         let bytes = sent.iter().map(|sent| sent.body.len() as u64).sum();
-        let memory =
-            REQUEST_OVERHEAD + sent_properties(request).len() + request.body.len() + size_of_val(&*sent);
+        let memory = REQUEST_OVERHEAD + fields.text_bytes() + request.body.len() + size_of_val(&*sent);
         (Volume { messages: sent.len() as u64, bytes }, memory)
     };
     api.service.quotas.admit_send(request.user_name(), &topic.name, measure, request.deadline()).await?;
@@ -179,7 +179,10 @@ fn named_topic(frame: &Frame) -> &str {
 
 /// Whether a quota applies to a send, according to its own claims.
 pub(crate) fn may_be_slowed(api: &ClassicApi, frame: &Frame) -> bool {
-    api.service.quotas.limits_sends(frame.fields.get(signature::ACCESS_KEY), named_topic(frame))
+    let namespace = Namespace::of(frame).ok().flatten();
+    let full = namespace.map(|namespace| namespace.full(named_topic(frame), &api.service.config.cluster));
+    let topic = full.as_deref().unwrap_or_else(|| named_topic(frame));
+    api.service.quotas.limits_sends(frame.fields.get(signature::ACCESS_KEY), topic)
 }
 
 /// The pause before the client gets `code`, if a quota has rejected its send.

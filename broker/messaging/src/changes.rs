@@ -54,6 +54,7 @@ pub struct UpdateGroup {
     pub retry: Option<RetryPolicy>,
     pub is_paused: Option<bool>,
     pub rejects_broadcasting: Option<bool>,
+    pub enforces_start: Option<bool>,
 }
 
 impl UpdateGroup {
@@ -67,6 +68,7 @@ impl UpdateGroup {
             retry: None,
             is_paused: None,
             rejects_broadcasting: None,
+            enforces_start: None,
         }
     }
 }

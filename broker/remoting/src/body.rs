@@ -115,7 +115,7 @@ pub struct GroupConfig {
     pub group_name: String,
     pub consume_enable: Option<bool>,
     pub consume_broadcast_enable: Option<bool>,
-    pub consume_from_min_enable: bool,
+    pub consume_from_min_enable: Option<bool>,
     pub consume_message_orderly: Option<bool>,
     pub retry_max_times: Option<u32>,
     pub retry_queue_nums: Option<u32>,

@@ -29,6 +29,11 @@ impl Fields {
         self.ends.push((name_end, self.text.len()));
     }
 
+    /// The length of all names and values.
+    pub const fn text_bytes(&self) -> usize {
+        self.text.len()
+    }
+
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         let mut next = 0;
         self.ends.iter().map(move |&(middle, end)| {

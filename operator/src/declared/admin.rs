@@ -166,6 +166,7 @@ impl BrokerAdmin {
             retry: Some(group.retry.clone().unwrap_or_default()),
             paused: decides_pause.then_some(group.paused),
             rejects_broadcasting: Some(group.rejects_broadcasting),
+            enforces_start: None,
         };
         self.client().update_consumer_group(self.request(update)).await.map(drop)
     }

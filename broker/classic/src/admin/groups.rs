@@ -43,7 +43,7 @@ fn is_system_group(name: &str) -> bool {
 /// Older tools do not know some fields, which then stay as they are.
 fn update_of(asked: &GroupConfig) -> Result<UpdateGroup, Failure> {
     refuse_unsupported(asked)?;
-    let mut start = asked.consume_from_min_enable.then_some(StartPosition::Earliest);
+    let mut start = (asked.consume_from_min_enable == Some(true)).then_some(StartPosition::Earliest);
     for attribute in attributes(&asked.attributes) {
         start = Some(match attribute {
             (START, None | Some("earliest")) => StartPosition::Earliest,
@@ -66,6 +66,7 @@ fn update_of(asked: &GroupConfig) -> Result<UpdateGroup, Failure> {
         retry: asked.group_retry_policy.as_ref().map(retry_policy).transpose()?,
         is_paused: asked.consume_enable.map(|is_enabled| !is_enabled),
         rejects_broadcasting: asked.consume_broadcast_enable.map(|is_enabled| !is_enabled),
+        enforces_start: asked.consume_from_min_enable,
     })
 }
 
@@ -109,6 +110,7 @@ async fn apply(api: &ClassicApi, request: &Request, mut update: UpdateGroup) -> 
         settings: GroupSettings {
             is_paused: update.is_paused.unwrap_or(false),
             rejects_broadcasting: update.rejects_broadcasting.unwrap_or(false),
+            enforces_start: update.enforces_start.unwrap_or(false),
         },
         owner: request.user.clone(),
     };
@@ -156,7 +158,7 @@ fn config(group: &ConsumerGroup) -> Value {
         "brokerId": 0,
         "consumeBroadcastEnable": !group.settings.rejects_broadcasting,
         "consumeEnable": !group.settings.is_paused,
-        "consumeFromMinEnable": is_earliest,
+        "consumeFromMinEnable": is_earliest && group.settings.enforces_start,
         "consumeMessageOrderly": group.order == DeliveryOrder::Fifo,
         "groupName": group.name.as_str(),
         "groupRetryPolicy": policy,

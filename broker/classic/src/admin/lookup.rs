@@ -8,7 +8,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use mainstay_messaging::classic::{QueuedMessage, TopicQueue, record_at};
-use mainstay_messaging::{QueueOffset, TopicName, UserAction};
+use mainstay_messaging::{Publish, QueueOffset, TopicName, UserAction};
+use mainstay_node::metrics::Volume;
 use mainstay_record::Timestamp;
 use mainstay_remoting::message::{DeliveredMessage, push_property};
 use mainstay_remoting::response;
@@ -44,6 +45,7 @@ pub(super) async fn message_at(api: &ClassicApi, request: &Request, log_offset: 
     if offset.is_none() {
         access::require_admin(api, request)?;
     }
+    admit_found(api, request, &publish).await?;
     let mut writer = message::message_writer(api, request.store_host);
     writer.push(
         &publish,
@@ -92,8 +94,8 @@ pub(crate) async fn query_messages(api: &ClassicApi, request: &Request) -> Handl
         let (loaded, _memory) = api.service.loader.load(&records, request.reading(Codecs::CLASSIC)).await?;
         for (StoredMessage { publish, .. }, at) in loaded.iter().zip(messages.iter().rev()) {
             offsets.end = at.offset.0;
-            let mut keys = publish.keys.iter().flat_map(|keys| keys.split(' ').chain([&**keys]));
-            if wanted > 0 && (publish.message_id == key || keys.any(|other| other == key)) {
+            if wanted > 0 && has_key(publish, key) {
+                admit_found(api, request, publish).await?;
                 writer.push(publish, Some(&queue), *at);
                 wanted -= 1;
             }
@@ -109,6 +111,20 @@ pub(crate) async fn query_messages(api: &ClassicApi, request: &Request) -> Handl
             Err(reject(response::SYSTEM_BUSY, "too many messages to search: narrow the time range"))
         }
     }
+}
+
+fn has_key(message: &Publish, key: &str) -> bool {
+    let mut keys = message.keys.iter().flat_map(|keys| keys.split(' ').chain([&**keys]));
+    message.message_id == key || keys.any(|other| other == key)
+}
+
+/// An administrator can look at messages while consumers use up the quota of the topic.
+async fn admit_found(api: &ClassicApi, request: &Request, message: &Publish) -> Result<(), Failure> {
+    if access::require_admin(api, request).is_ok() {
+        return Ok(());
+    }
+    let volume = Volume { messages: 1, bytes: message.body.len() as u64 };
+    Ok(api.service.quotas.admit_shown(request.user_name(), &message.topic, volume).await?)
 }
 
 async fn searched_offsets(

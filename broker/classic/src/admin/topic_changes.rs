@@ -114,10 +114,13 @@ impl TopicChange {
             update.queues = Some(self.queues(api)?);
         }
         update.max_age_ms.take_if(|ms| ms.is_some_and(|ms| Some(ms / HOUR_MS) == reserve_hours(&topic)));
-        // The metadata of this broker may lack the latest update, so only a topic without any is judged here.
-        let is_in_force = topic.history.is_none()
+        // A change can delete messages, so the right to create the topic is not enough.
+        let may_change = access::require_admin(api, request);
+        // The metadata of this broker may lack the latest update, so the leader judges an administrator's request.
+        let is_in_force = (topic.history.is_none() || may_change.is_err())
             && update.applied_to(&topic, config.initial_groups()).is_ok_and(|updated| updated == topic);
         if !is_in_force {
+            may_change?;
             api.service.updates.topic(&update, request.deadline()).await.map_err(update_failure)?;
         }
         Ok(())

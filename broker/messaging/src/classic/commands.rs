@@ -115,6 +115,7 @@ impl State {
         // As in RocketMQ, a new group reads a queue from its beginning while that is still there. In an empty queue,
         // the consumer would skip the messages that arrive before it asks for the end.
         let is_known = group.group.start == StartPosition::Latest
+            || group.group.settings.enforces_start
             || self.is_untrimmed(&queue.topic, index)
             || index.start() == index.end();
         is_known.then(|| QueueOffset(group.start(index)))

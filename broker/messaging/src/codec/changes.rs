@@ -38,8 +38,9 @@ pub(super) fn encode_update_group(update: &UpdateGroup, out: &mut BytesMut) {
     put_optional(update.order, out, |order, out| out.put_u8(metadata::order_code(order)));
     put_optional(update.max_attempts, out, |attempts, out| out.put_number(attempts.into()));
     put_optional(update.retry.as_ref(), out, metadata::put_retry);
-    put_optional(update.is_paused, out, |flag, out| out.put_u8(flag.into()));
-    put_optional(update.rejects_broadcasting, out, |flag, out| out.put_u8(flag.into()));
+    for flag in [update.is_paused, update.rejects_broadcasting, update.enforces_start] {
+        put_optional(flag, out, |flag, out| out.put_u8(flag.into()));
+    }
 }
 
 pub(super) fn decode_update_group(input: &mut Reader<'_>) -> Result<UpdateGroup, DecodeError> {
@@ -51,6 +52,7 @@ pub(super) fn decode_update_group(input: &mut Reader<'_>) -> Result<UpdateGroup,
         retry: input.optional("retry policy", |input, _| metadata::retry(input))?,
         is_paused: input.optional("paused", Reader::flag)?,
         rejects_broadcasting: input.optional("broadcasting", Reader::flag)?,
+        enforces_start: input.optional("enforced start", Reader::flag)?,
     })
 }
 

@@ -37,12 +37,16 @@ pub(super) fn topic(input: &mut Reader<'_>) -> Result<(TopicSettings, Option<Use
 pub(super) fn put_group(settings: GroupSettings, owner: Option<&UserName>, out: &mut BytesMut) {
     out.put_u8(settings.is_paused.into());
     out.put_u8(settings.rejects_broadcasting.into());
+    out.put_u8(settings.enforces_start.into());
     out.put_optional_text(owner.map(UserName::as_str));
 }
 
 pub(super) fn group(input: &mut Reader<'_>) -> Result<(GroupSettings, Option<UserName>), DecodeError> {
-    let settings =
-        GroupSettings { is_paused: input.flag("paused")?, rejects_broadcasting: input.flag("broadcasting")? };
+    let settings = GroupSettings {
+        is_paused: input.flag("paused")?,
+        rejects_broadcasting: input.flag("broadcasting")?,
+        enforces_start: input.flag("enforced start")?,
+    };
     Ok((settings, input.optional("owner", Reader::name)?))
 }
 

@@ -64,6 +64,8 @@ pub struct GroupSettings {
     pub is_paused: bool,
     /// Classic consumers must share the messages, and may not each read all of them.
     pub rejects_broadcasting: bool,
+    /// A classic consumer without an offset begins at the group's start, whatever it would choose itself.
+    pub enforces_start: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -69,6 +69,7 @@ impl UpdateGroup {
                 rejects_broadcasting: self
                     .rejects_broadcasting
                     .unwrap_or(group.settings.rejects_broadcasting),
+                enforces_start: self.enforces_start.unwrap_or(group.settings.enforces_start),
             },
             ..group.clone()
         };

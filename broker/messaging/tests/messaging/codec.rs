@@ -341,6 +341,7 @@ fn change_in_place() -> impl Strategy<Value = Command> {
                 retry,
                 is_paused,
                 rejects_broadcasting,
+                enforces_start: is_paused.map(|flag| !flag),
             })
         });
     let create = (

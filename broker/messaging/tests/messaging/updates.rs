@@ -5,9 +5,9 @@ use std::num::NonZeroU32;
 use mainstay_messaging::classic::{GroupChange, MessageModel, TopicQueue};
 use mainstay_messaging::{
     Command, CreateTopic, CreateUser, DeliveryOrder, FeatureLevel, Filter, MessageKind, MetadataChanges,
-    Outcome, Publish, QueueCount, QueueId, QueueOffset, RaiseFeatures, Refusal, ResetGroup, ResetTo,
-    RetiredQueues, Rights, Skip, StartPosition, TopicKind, TopicPermission, UpdateGroup, UpdateTopic,
-    UserName, UserQuota, UserSecret,
+    Outcome, Publish, PurgeTopic, QueueCount, QueueId, QueueOffset, RaiseFeatures, Refusal, ResetGroup,
+    ResetTo, RetiredQueues, Rights, Skip, StartPosition, TopicKind, TopicPermission, UpdateGroup,
+    UpdateTopic, UserName, UserQuota, UserSecret,
 };
 use mainstay_record::Timestamp;
 
@@ -202,6 +202,17 @@ fn a_broadcasting_consumer_waits_for_no_commit() {
     publish_in_group(log, 1);
     log.apply(GroupChange::Lock { client: "a".to_owned(), queues: vec![queue(1)] }.of(&group(GROUP)));
     assert_eq!(pull(log, 1).0, [0]);
+}
+
+#[test]
+fn an_enforced_start_leaves_a_classic_consumer_no_choice() {
+    let log = &mut upgraded(Log::with_queues(1));
+    log.publish(0, None);
+    log.apply(Command::PurgeTopic(PurgeTopic { name: topic(TOPIC) }));
+    log.publish(0, None);
+    assert_eq!(log.state.assumed_offset(GROUP, &queue(0)), None);
+    update_group(log, |update| update.enforces_start = Some(true));
+    assert_eq!(log.state.assumed_offset(GROUP, &queue(0)), Some(QueueOffset(1)));
 }
 
 #[test]

@@ -159,6 +159,7 @@ pub fn group_to_wire(group: &ConsumerGroup) -> control::ConsumerGroup {
         retry: Some(retry_to_wire(&group.retry)),
         paused: group.settings.is_paused,
         rejects_broadcasting: group.settings.rejects_broadcasting,
+        enforces_start: group.settings.enforces_start,
         owner: group.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
         was_updated: group.was_updated,
     }

@@ -158,6 +158,16 @@ impl Quotas {
         Ok(Some(ReadTurn { max, _estimate: taken }))
     }
 
+    /// Counts messages that are shown without being consumed. They hold memory already, so the request does not wait.
+    ///
+    /// # Errors
+    /// [`Reason::OverReadQuota`] if earlier reads are not paid for.
+    pub async fn admit_shown(&self, user: Option<&str>, topic: &TopicName, volume: Volume) -> Result<()> {
+        self.admit_read(user, topic, 0, Instant::now()).await?;
+        self.count_read(user, topic, volume);
+        Ok(())
+    }
+
     pub(crate) fn count_read(&self, user: Option<&str>, topic: &TopicName, volume: Volume) {
         for meter in self.meters_for_reading(user, topic).iter().flatten() {
             meter.gate(Direction::Out).charge(volume);

@@ -75,3 +75,14 @@ async fn rights_concern_the_full_names() {
     assert_eq!(inside.call(send("a", "")).await.code, NO_PERMISSION);
     assert_eq!(outside.call(in_shop(send("a", ""))).await.code, NO_PERMISSION);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_body_that_full_names_would_multiply_is_rejected() {
+    let (_server, mut client) = start().await;
+    for objects in [1000, 5000] {
+        let body = format!("[{}]", vec![r#"{"c":"a"}"#; objects].join(","));
+        let request = Frame::new(HEART_BEAT).with("nsd", true).with("ns", "n".repeat(100)).with_body(body);
+        let remark = client.call(request).await.remark;
+        assert!(remark.contains("with full names") || remark.contains("with namespaceV2"), "{remark}");
+    }
+}

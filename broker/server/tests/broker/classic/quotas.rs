@@ -169,7 +169,8 @@ async fn a_consumer_over_a_quota_gets_nothing_and_loses_no_attempt() {
         "{content:?}"
     );
     let pop = set(on_queue(POP_MESSAGE, "t"), "consumerGroup", "pop").with("maxMsgNums", 32);
-    for request in [pop.with("invisibleTime", 600_000).with("pollTime", 100), pull("t", 0)] {
+    let peek = set(on_queue(PEEK_MESSAGE, "t"), "consumerGroup", "pop").with("maxMsgNums", 32);
+    for request in [pop.with("invisibleTime", 600_000).with("pollTime", 100), pull("t", 0), peek] {
         let response = classic.call(request).await;
         assert_eq!(response.code, FLOW_CONTROL, "{}", response.remark);
     }

@@ -22,7 +22,11 @@ pub(super) fn topic_settings(topic: &control::Topic) -> TopicSettings {
 }
 
 pub(super) const fn group_settings(group: &control::ConsumerGroup) -> GroupSettings {
-    GroupSettings { is_paused: group.paused, rejects_broadcasting: group.rejects_broadcasting }
+    GroupSettings {
+        is_paused: group.paused,
+        rejects_broadcasting: group.rejects_broadcasting,
+        enforces_start: group.enforces_start,
+    }
 }
 
 pub(super) fn owner(name: &str) -> Result<Option<UserName>> {

@@ -47,6 +47,7 @@ pub fn group_update(request: &UpdateConsumerGroupRequest) -> Result<UpdateGroup>
         retry: request.retry.as_ref().map(|given| retry(Some(given))).transpose()?,
         is_paused: request.paused,
         rejects_broadcasting: request.rejects_broadcasting,
+        enforces_start: request.enforces_start,
     })
 }
 
@@ -59,5 +60,6 @@ pub(in crate::catalog) fn group_update_request(update: &UpdateGroup) -> UpdateCo
         retry: update.retry.as_ref().map(retry_to_wire),
         paused: update.is_paused,
         rejects_broadcasting: update.rejects_broadcasting,
+        enforces_start: update.enforces_start,
     }
 }

@@ -87,6 +87,7 @@ async fn a_setting_of_a_group_takes_effect_or_is_refused() {
     });
     client.ok(update_group(&json!({ "groupName": "g", "consumeFromMinEnable": false }))).await;
     assert_eq!(server.group().metadata().group("g").unwrap().start, StartPosition::Earliest);
+    assert_eq!(group_config(&mut client, "g").await["consumeFromMinEnable"], false);
     client.ok(update_group(&asked)).await;
     let mut reported = group_config(&mut client, "g").await;
     assert!(asked.as_object().unwrap().iter().all(|(key, value)| reported[key] == *value), "{reported}");
@@ -144,7 +145,7 @@ async fn the_export_of_a_rocketmq_cluster_is_imported_through_any_broker_group()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_user_who_may_manage_a_topic_changes_it_and_its_creator_owns_it() {
+async fn the_right_to_manage_creates_and_owns_a_topic_but_does_not_change_it() {
     let server = server::start_with(users::with_auth).await;
     let mut manager = access::user(&server, "manager", &["manage:topic:t"]).await;
     let mut other = access::user(&server, "other", &["publish,subscribe:topic:*", "subscribe:group:g"]).await;
@@ -152,6 +153,8 @@ async fn only_a_user_who_may_manage_a_topic_changes_it_and_its_creator_owns_it()
     let before = server.group().metadata();
     assert_eq!(before.topic("t").unwrap().owner.as_ref().unwrap().as_str(), "manager");
     let config = |name| json!({ "topicName": name, "perm": 6, "readQueueNums": 2, "writeQueueNums": 2 });
+    manager.ok(update_topic("t", 1, 1, 6)).await;
+    assert_eq!(manager.call(update_topic("t", 2, 2, 6)).await.code, NO_PERMISSION);
     assert_eq!(manager.call(import_topics(&json!([config("t"), config("u")]))).await.code, NO_PERMISSION);
     let group = json!({ "groupName": "g" });
     for request in [
