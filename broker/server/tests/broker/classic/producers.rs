@@ -34,7 +34,8 @@ async fn a_send_creates_its_topic_with_the_queues_of_the_default_route() {
         client.ok(route("t")).await.body,
         expected.replace("PORT", &server.classic().port().to_string())
     );
-    assert_eq!(client.call(create_topic(5)).await.code, ILLEGAL_OPERATION);
+    client.ok(create_topic(5)).await;
+    client.ok(set(send("a", ""), "e", 4)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,6 +36,8 @@ pub(super) struct Load {
     pub(super) grpc: Progress,
     pub(super) classic: Progress,
     pub(super) stops: Cell<bool>,
+    /// Whether the later messages of a message group are in the lower queues.
+    pub(super) has_shrunk: Cell<bool>,
     ended_producers: Cell<u32>,
 }
 
@@ -220,13 +222,17 @@ impl Load {
         history
     }
 
-    /// An orderly consumer. It reads the newest queues first, so only the broker can keep the order across queues.
+    /// An orderly consumer. It reads the later messages first, so only the broker can keep the order across queues.
     async fn pull(&self, cluster: &Cluster, group: usize) -> History {
         let mut history = history(&format!("puller-{group}"), Protocol::Classic, Some(CLASSIC_GROUP));
         let (mut client, mut offsets) = (cluster.classic(group).await, BTreeMap::new());
         client.ok(heartbeat("a")).await;
         while !self.is_drained() {
-            for queue in (0..route(&mut client, "t").await[group][0]).rev() {
+            let mut queues: Vec<u64> = (0..route(&mut client, "t").await[group][0]).collect();
+            if !self.has_shrunk.get() {
+                queues.reverse();
+            }
+            for queue in queues {
                 let from = match offsets.get(&queue) {
                     Some(offset) => *offset,
                     None => match take_queue(&mut client, queue).await {

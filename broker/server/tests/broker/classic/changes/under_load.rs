@@ -98,6 +98,7 @@ async fn shrink(cluster: &Cluster, load: &Load) {
     set_paused(cluster, true).await;
     load.until_more_is_sent().await;
     cluster.mqadmin(update_topic("t", 4, 1, 6)).await;
+    load.has_shrunk.set(true);
     load.until_more_is_sent().await;
     let retired = async || {
         let queues = cluster.queues("t").await.into_iter().filter(|queue| queue.queue > 0);

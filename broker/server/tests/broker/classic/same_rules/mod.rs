@@ -108,7 +108,7 @@ const RULES: &[(Action, &[With], &[Cell])] = &[
     (CreateTopic, &[NEW, Queues(1024)], DONE),
     (CreateTopic, &[NEW, Queues(1025)], INVALID),
     (CreateTopic, &[MIXED], DONE),
-    (CreateTopic, &[MIXED, Queues(2)], &[Admin(AdminCode::AlreadyExists), Classic(ILLEGAL_OPERATION)]),
+    (CreateTopic, &[MIXED, Queues(2)], &[Admin(AdminCode::AlreadyExists), Classic(SUCCESS)]),
     // Delays and types
     (Send, &[MIXED, DelayMs(6 * DAY_MS)], OK),
     (Send, &[MIXED, DelayMs(8 * DAY_MS)], &[Grpc(Code::IllegalDeliveryTime), Classic(MESSAGE_ILLEGAL)]),
