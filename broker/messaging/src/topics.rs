@@ -135,9 +135,9 @@ impl Topic {
         if self.queues == initial_queues {
             return (group, QueueId(queue / groups));
         }
-        // The remainder by `groups` has mostly chosen the broker group, so it would leave some queues unused.
+        // A remainder of the same number has chosen the broker group, so another one would leave some queues unused.
         let share = queue_share(self.queues, group, groups).max(1);
-        (group, QueueId((hash / u64::from(groups) % u64::from(share)) as u32))
+        (group, QueueId((hash >> 32) as u32 % share))
     }
 
     /// The number of its queues that take new messages in a broker group. Their ids within the group start at 0.

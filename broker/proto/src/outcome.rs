@@ -6,6 +6,9 @@ use std::error::Error;
 
 use tonic::{Code, ConnectError, Status};
 
+/// Begins the message of the status `UNAVAILABLE` for a change that some broker would not understand.
+pub const NOT_UPGRADED: &str = "this is possible once all brokers are upgraded";
+
 /// Ends the text of every error after which a change may have been made.
 const UNKNOWN: &str = "outcome unknown";
 

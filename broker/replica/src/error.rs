@@ -50,7 +50,7 @@ pub enum ProposeError {
     /// Nothing was stored: the command exceeds [`super::MAX_BATCH_RECORD_BYTES`].
     #[error("the command is larger than a batch may be")]
     TooLarge,
-    #[error("this is possible once all replicas of the group are upgraded; nothing was stored")]
+    #[error("an older replica could not apply the command; nothing was stored")]
     OlderReplicas,
     /// Nothing was stored.
     #[error("this broker is shutting down")]

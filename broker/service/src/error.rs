@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use mainstay_messaging::{AckError, Refusal};
+use mainstay_proto::outcome::NOT_UPGRADED;
 use mainstay_replica::{LoadError, ProposeError, ReceiveError};
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -145,9 +146,10 @@ impl From<ProposeError> for Error {
             }
             ProposeError::FlushTimeout | ProposeError::NotTaken => Reason::DiskTimeout,
             ProposeError::ReplicaTimeout => Reason::ReplicaTimeout,
-            ProposeError::OlderReplicas | ProposeError::TooFewReplicas | ProposeError::NoQuorum => {
-                Reason::NoQuorum
+            ProposeError::OlderReplicas => {
+                return Self::new(Reason::NoQuorum, format!("{NOT_UPGRADED}: {error}"));
             }
+            ProposeError::TooFewReplicas | ProposeError::NoQuorum => Reason::NoQuorum,
             ProposeError::Deadline | ProposeError::LeadershipLost => Reason::Timeout,
             ProposeError::Fenced(_) => Reason::Internal,
             ProposeError::Overloaded | ProposeError::NoSpace | ProposeError::NoMemory => Reason::Overloaded,

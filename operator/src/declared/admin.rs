@@ -237,7 +237,7 @@ fn change_refusal(status: Status) -> SpecRefusal {
     match status.code() {
         Code::Unimplemented => waiting_for_upgrade("they cannot change topics and consumer groups yet"),
         // A new leader with older replicas tells this only by its text.
-        Code::Unavailable if status.message().contains("are upgraded") => {
+        Code::Unavailable if status.message().contains(mainstay_proto::outcome::NOT_UPGRADED) => {
             SpecRefusal { reason: reason::WAITING_FOR_UPGRADE, message: status.message().to_owned() }
         }
         _ => refusal(&of_change(status)),

@@ -9,13 +9,14 @@ use futures::TryFutureExt;
 use futures::future::try_join_all;
 use mainstay_messaging::{Command, FeatureLevel, QueueCount, RetiredQueues, Revision};
 use mainstay_proto::control::{ReportMetadataRequest, ReportMetadataResponse};
+use mainstay_proto::outcome::NOT_UPGRADED;
 use mainstay_record::GroupId;
 use tonic::Response;
 use tracing::{debug, info};
 
 use super::APPLIED_POLL_INTERVAL;
 use crate::error::{Error, Reason, Result};
-use crate::leader::admin::{ADMIN_TIMEOUT, NOT_UPGRADED, forwarded, rejection};
+use crate::leader::admin::{ADMIN_TIMEOUT, forwarded, rejection};
 use crate::leader::{LeaderRouter, RetryRule};
 use crate::store::Store;
 use crate::topology::Topology;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::{FutureExt, TryFutureExt};
 use mainstay_node::peers::{PeerChannel, clients};
 use mainstay_proto::control::admin_client::AdminClient;
-use mainstay_proto::outcome::of_change;
+use mainstay_proto::outcome::{NOT_UPGRADED, of_change};
 use mainstay_record::GroupId;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -16,8 +16,6 @@ use crate::error::{Error, Reason, Result};
 
 /// Timeout of an admin call, including the search for the leader.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Begins the rejection of a change that some broker group would not understand.
-pub(crate) const NOT_UPGRADED: &str = "this is possible once all brokers are upgraded";
 /// Marks a call that another broker has forwarded. The call concerns only the broker group of the receiver.
 const FORWARDED_HEADER: &str = "x-mainstay-passed-on";
 

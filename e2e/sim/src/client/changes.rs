@@ -9,7 +9,7 @@ use mainstay_messaging::{
     TopicKind, TopicPermission, UpdateGroup, UpdateTopic,
 };
 
-use super::groups::{DEAD_LETTER_READERS, Group, READERS};
+use super::groups::{DEAD_LETTER_READERS, Group, PAINTERS, READERS};
 use super::{ClientContext, group, topic, topic_name};
 use crate::time::{SECOND, Time};
 
@@ -66,7 +66,7 @@ fn draw(groups: &[Group], context: &mut ClientContext<'_>) -> Option<Command> {
             // About as many messages as the topic has got by now.
             let offset = QueueOffset(rng.below(1 + context.now / plan.producer_gap));
             let queue = TopicQueue { topic: of_topic.name, id: QueueId(0) };
-            return Some(Command::Skip(Skip { group: of_group.name, queue, offset }));
+            return Some(Command::Skip(Skip { group: group(PAINTERS), queue, offset }));
         }
         _ => return None,
     }

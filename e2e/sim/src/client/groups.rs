@@ -9,6 +9,8 @@ use super::{group, topic_name};
 const RETRY_DELAYS_MS: [u64; 3] = [100, 400, 1000];
 /// The consumer group that reads all messages of the topics without message groups.
 pub(super) const READERS: &str = "readers";
+/// The consumer group that reads every topic, with a tag filter.
+pub(super) const PAINTERS: &str = "painters";
 /// The consumers of all dead-letter queues. Their own messages never become dead letters.
 pub(super) const DEAD_LETTER_READERS: Group =
     Group { name: "triage-team", tag: None, order: Order::Concurrent, consumers: 1, max_attempts: u32::MAX };
@@ -55,7 +57,7 @@ impl Group {
 pub(crate) fn subscriptions(topics: &[TopicKind], max_attempts: u32) -> Vec<Subscribed> {
     let readers = Group { name: READERS, tag: None, order: Order::Concurrent, consumers: 2, max_attempts };
     let orderly = Group { name: "orderly", order: Order::Fifo, ..readers };
-    let painters = Group { name: "painters", tag: Some("red"), consumers: 1, ..readers };
+    let painters = Group { name: PAINTERS, tag: Some("red"), consumers: 1, ..readers };
     let mut all = Vec::new();
     for (number, kind) in topics.iter().enumerate() {
         let everything = if *kind == TopicKind::Fifo { orderly } else { readers };
