@@ -194,7 +194,7 @@ impl Replica {
     /// consumer receives from a full disk, no record follows the first snapshot, so there would be no second one. The
     /// leader therefore writes a record that deletes no message, for itself or for a follower that has asked for it.
     fn write_noop_when_full(&mut self, now: Instant) {
-        let is_stuck = self.space.is_short()
+        let is_stuck = self.must_truncate()
             && self.snapshots.newest_index() == Some(self.applied())
             && self.snapshot_would_free_segment();
         self.retention.stuck_at = is_stuck.then_some(self.applied());
@@ -223,6 +223,17 @@ impl Replica {
         };
         let mut staying = self.view().members.iter().filter(|member| !is_replaced(member));
         self.view().membership.one_copy_commits() && staying.any(lacks)
+    }
+
+    /// Whether this disk is short of space, or a follower's is full. That follower may be unable to free any space, and
+    /// then needs a snapshot transfer, which begins only when the leader has deleted the entries that it lacks.
+    pub(super) fn must_truncate(&self) -> bool {
+        let is_stuck = |member: &MemberView| {
+            !self.has_space(member.id)
+                && member.matched < self.applied()
+                && self.host.peers.is_connected(member.id)
+        };
+        self.space.is_short() || self.consensus.leads() && self.view().members.iter().any(is_stuck)
     }
 
     pub(super) fn has_space(&self, follower: NodeId) -> bool {

@@ -285,7 +285,7 @@ impl Replica {
     /// Whether enough was applied for a snapshot that only serves to truncate the log. On a full disk any amount is
     /// enough, since nothing more can be applied before there is space.
     fn worth_a_snapshot(&self, unsaved: u64) -> bool {
-        unsaved >= self.log.segment_bytes() || (self.space.is_short() && unsaved > 0)
+        unsaved >= self.log.segment_bytes() || (self.must_truncate() && unsaved > 0)
     }
 
     pub(super) fn snapshot_written(&mut self, written: SnapshotWritten, now: Instant) {
