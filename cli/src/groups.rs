@@ -5,7 +5,7 @@ use clap::{ArgGroup, Subcommand, ValueEnum};
 use mainstay_proto::control::{
     ConsumerGroup, ConsumerQueueStatus, CreateConsumerGroupRequest, DeleteConsumerGroupRequest,
     DescribeConsumerGroupRequest, ListConsumerGroupsRequest, QueuePlace, ResetConsumerGroupRequest,
-    RetryPolicy, SkipMessageRequest, StartPosition, UpdateConsumerGroupRequest,
+    RetryPolicy, SkipOneMessageRequest, StartPosition, UpdateConsumerGroupRequest,
 };
 use serde::Serialize;
 
@@ -323,8 +323,8 @@ pub(crate) async fn run(command: GroupCommand, target: &Target, format: Format) 
         }
         GroupCommand::Skip { name, topic, broker_group, queue, offset } => {
             let place = Some(QueuePlace { group: broker_group, queue, offset });
-            let request = SkipMessageRequest { group: name.clone(), topic: topic.clone(), place };
-            admin.skip_message(request).await.map_err(change_error)?;
+            let request = SkipOneMessageRequest { group: name.clone(), topic: topic.clone(), place };
+            admin.skip_one_message(request).await.map_err(change_error)?;
             let sentence =
                 format!("consumer group {name} skips offset {offset} in queue {queue} of topic {topic}");
             print_done(

@@ -7,7 +7,7 @@ use mainstay_proto::control::{
     CreateConsumerGroupRequest, CreateConsumerGroupResponse, DeleteConsumerGroupRequest,
     DeleteConsumerGroupResponse, DescribeConsumerGroupRequest, DescribeConsumerGroupResponse,
     ListConsumerGroupsRequest, ListConsumerGroupsResponse, QueuePlace, ResetConsumerGroupRequest,
-    ResetConsumerGroupResponse, SkipMessageRequest, SkipMessageResponse, UpdateConsumerGroupRequest,
+    ResetConsumerGroupResponse, SkipOneMessageRequest, SkipOneMessageResponse, UpdateConsumerGroupRequest,
     UpdateConsumerGroupResponse,
 };
 use mainstay_record::GroupId;
@@ -148,8 +148,8 @@ async fn reset_offset(
 
 pub(crate) async fn skip(
     admin: &AdminService,
-    request: Request<SkipMessageRequest>,
-) -> Answer<SkipMessageResponse> {
+    request: Request<SkipOneMessageRequest>,
+) -> Answer<SkipOneMessageResponse> {
     let call = AdminCall::new(admin, request);
     let place = call.message.place.ok_or_else(|| Status::invalid_argument("place is not given"))?;
     let skip = Skip {
@@ -161,9 +161,10 @@ pub(crate) async fn skip(
         if let Some(offsets) = call.service.resets.skip(&skip, deadline()).await? {
             admin.clients.announce_reset(&skip.group, &skip.queue.topic, offsets).await;
         }
-        Ok(SkipMessageResponse {})
+        Ok(SkipOneMessageResponse {})
     };
-    call.run(known_group(call.service, place.group)?, RetryRule::Never, local, forward!(skip_message)).await
+    call.run(known_group(call.service, place.group)?, RetryRule::Never, local, forward!(skip_one_message))
+        .await
 }
 
 fn queue(topic: &str, place: QueuePlace) -> Result<TopicQueue, Status> {

@@ -154,7 +154,10 @@ impl Admin for AdminService {
         consumer_groups::update(self, request).await
     }
 
-    async fn skip_message(&self, request: Request<SkipMessageRequest>) -> Answer<SkipMessageResponse> {
+    async fn skip_one_message(
+        &self,
+        request: Request<SkipOneMessageRequest>,
+    ) -> Answer<SkipOneMessageResponse> {
         consumer_groups::skip(self, request).await
     }
 

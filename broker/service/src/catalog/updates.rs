@@ -80,10 +80,10 @@ impl Updates {
         };
         self.store.require_serving()?;
         let before = find(&self.store.replica.metadata())?;
-        let changed = update.applied_to(&before, self.initial_groups)? != before
-            && self.propose(Command::UpdateTopic(update.clone()), deadline).await?;
+        let after = update.applied_to(&before, self.initial_groups)?;
+        let changed = after != before && self.propose(Command::UpdateTopic(update.clone()), deadline).await?;
         if changed {
-            info!(?update, "updated topic");
+            info!(topic = name, kind = after.kind.as_str(), queues = after.queues.get(), "updated topic");
         }
         let metadata = self.store.replica.metadata();
         Ok(UpdateTopicResponse {
@@ -105,10 +105,11 @@ impl Updates {
         };
         self.store.require_serving()?;
         let before = find(&self.store.replica.metadata())?;
-        let changed = update.applied_to(&before)? != before
-            && self.propose(Command::UpdateGroup(update.clone()), deadline).await?;
+        let after = update.applied_to(&before)?;
+        let changed = after != before && self.propose(Command::UpdateGroup(update.clone()), deadline).await?;
         if changed {
-            info!(?update, "updated consumer group");
+            let (order, attempts, paused) = (after.order, after.max_attempts, after.settings.is_paused);
+            info!(group = name, %order, attempts, paused, "updated consumer group");
         }
         let metadata = self.store.replica.metadata();
         let group = Some(wire::group_to_wire(&find(&metadata)?));

@@ -8,7 +8,7 @@ use mainstay_messaging::classic::TopicQueue;
 use mainstay_messaging::sql::SqlExpression;
 use mainstay_messaging::{
     Command, Delivery, DeliveryOrder, Filter, GroupName, MessageKind, Outcome, QueueId, QueueOffset, Receive,
-    TopicName,
+    Skip, TopicName,
 };
 use mainstay_record::RecordId;
 use mainstay_replica::{
@@ -88,6 +88,8 @@ impl Broker {
 
     /// Producers know a topic as it was created. For an updated one, the broker chooses the queue by the metadata that
     /// it has applied, which may change again before the message is in the log.
+    ///
+    /// The administrator knows no offsets, so that of a skip counts back from the newest message.
     fn placed(&self, mut command: Command, request: RequestId, plan: &Plan) -> Command {
         let metadata = self.reader.metadata.load();
         if let Command::Publish(message) = &mut command
@@ -98,6 +100,12 @@ impl Broker {
                 MessageKind::Fifo { message_group } => topic.queue_for(message_group, plan.groups).1,
                 _ => topic.writable_queue(QueueId(request.0 as u32), plan.group, plan.groups),
             };
+        }
+        if let Command::Skip(Skip { queue, offset, .. }) = &mut command
+            && let Some(range) =
+                self.state().and_then(|state| state.queue_range(queue.topic.as_str(), queue.id))
+        {
+            *offset = QueueOffset(range.end.0.saturating_sub(1 + offset.0));
         }
         command
     }

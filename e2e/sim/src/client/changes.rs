@@ -62,9 +62,9 @@ fn draw(groups: &[Group], context: &mut ClientContext<'_>) -> Option<Command> {
         16 if rng.chance(300) && plan.topics[number] != TopicKind::Delay => {
             return Some(Command::PurgeTopic(PurgeTopic { name: of_topic.name }));
         }
-        17 => {
-            // About as many messages as the topic has got by now.
-            let offset = QueueOffset(rng.below(1 + context.now / plan.producer_gap));
+        17..=19 => {
+            // The broker counts this back from the newest message.
+            let offset = QueueOffset(rng.below(2));
             let queue = TopicQueue { topic: of_topic.name, id: QueueId(0) };
             return Some(Command::Skip(Skip { group: group(PAINTERS), queue, offset }));
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use mainstay_proto::control::{
-    DeliveryOrder, PurgeTopicRequest, QueuePlace, ResetConsumerGroupRequest, SkipMessageRequest,
+    DeliveryOrder, PurgeTopicRequest, QueuePlace, ResetConsumerGroupRequest, SkipOneMessageRequest,
     UpdateConsumerGroupRequest, UpdateTopicRequest,
 };
 use mainstay_proto::rocketmq::{Message, ReceiveMessageRequest};
@@ -35,12 +35,13 @@ pub(super) async fn move_and_purge(cluster: &Cluster) {
     cluster.grpc(0).send_until_ok(vec![message(TOPIC, "elsewhere", "x")]).await;
     let place = |offset| Some(QueuePlace { group: 1, queue: 0, offset });
     for group in [TOPIC, "pulling"] {
-        let skip = SkipMessageRequest { group: group.to_owned(), topic: TOPIC.to_owned(), place: place(1) };
+        let skip =
+            SkipOneMessageRequest { group: group.to_owned(), topic: TOPIC.to_owned(), place: place(1) };
         let admin = cluster.groups[0].admin(2).await;
         // A skip that is repeated after a timeout finds its message settled.
         let is_done = |status: tonic::Status| status.code() == tonic::Code::FailedPrecondition;
         until("it skips", async || {
-            admin.clone().skip_message(skip.clone()).await.err().is_none_or(is_done).then_some(())
+            admin.clone().skip_one_message(skip.clone()).await.err().is_none_or(is_done).then_some(())
         })
         .await;
     }
