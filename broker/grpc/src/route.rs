@@ -207,15 +207,7 @@ mod tests {
     }
 
     fn topic(queues: u32, kind: TopicKind) -> Topic {
-        Topic {
-            name: TopicName::new("t").unwrap(),
-            kind,
-            queues: QueueCount::new(queues).unwrap(),
-            revision: Revision(1),
-            history: None,
-            owner: None,
-            settings: Default::default(),
-        }
+        Topic::new(TopicName::new("t").unwrap(), kind, QueueCount::new(queues).unwrap(), Revision(1))
     }
 
     fn name() -> Resource {

@@ -176,14 +176,7 @@ impl State {
         let none = Candidates { topic: Revision(0), messages: Vec::new() };
         let Some(group) = self.groups.get(&receive.group) else { return none };
         let Some(topic) = self.topics.get(&receive.topic) else { return none };
-        let fresh;
-        let subscription = match topic.subscriptions.get(&group.group.revision) {
-            Some(subscription) => subscription,
-            None => {
-                fresh = Subscription::new(group.group.order, &topic.queues, |index| group.start(index));
-                &fresh
-            }
-        };
+        let subscription = topic.subscription_of(group);
         let queue_order = QueueOrder::of(topic.topic.kind);
         let messages = subscription.candidates(
             &topic.queues,

@@ -3,6 +3,7 @@
 //! The state depends only on the log: times are record timestamps, and ids follow from the order of records. Maps may
 //! be iterated only where their order has no effect.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -52,6 +53,12 @@ impl TopicState {
             sizes: TopicSizes::default(),
             moved_through: None,
         }
+    }
+
+    /// The progress of a consumer group. Before its first receive, that is its start position.
+    pub(crate) fn subscription_of(&self, group: &GroupState) -> Cow<'_, Subscription> {
+        let at_start = || Subscription::new(group.group.order, &self.queues, |index| group.start(index));
+        self.subscriptions.get(&group.group.revision).map_or_else(|| Cow::Owned(at_start()), Cow::Borrowed)
     }
 
     /// Whether the consumer group gets messages of this topic now.

@@ -109,7 +109,7 @@ pub(crate) async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpLi
     TcpListener::bind(address).await.map_err(|error| BrokerError::Bind { key, address, error })
 }
 
-/// Binds the port two below the classic one, which RocketMQ calls the VIP channel. Nobody has configured that port, so
+/// Binds the port two below the classic one, which RocketMQ calls the VIP channel. No setting names that port, so
 /// the broker also starts without it. A classic port that the system chooses has none: its neighbour may be anybody's.
 async fn bind_vip(classic: SocketAddr) -> Option<TcpListener> {
     let port = classic.port().checked_sub(2).filter(|port| *port > 0)?;

@@ -5,7 +5,6 @@ use mainstay_record::{RecordId, Timestamp};
 use super::{Pulled, QueuedMessage, TopicQueue};
 use crate::consumers::cursor::Cursor;
 use crate::consumers::moved::OtherQueues;
-use crate::consumers::subscription::Subscription;
 use crate::queues::index::QueueIndex;
 use crate::{Filter, GroupName, QueueOffset, ReceiptHandle, State};
 
@@ -80,14 +79,7 @@ impl State {
             .get(name)
             .filter(|classic| classic.is_clustering() && classic.locks.contains_key(queue))?;
         let (group, index) = (self.groups.get(name)?, self.index_of(queue)?);
-        let fresh;
-        let subscription = match topic.subscriptions.get(&group.group.revision) {
-            Some(subscription) => subscription,
-            None => {
-                fresh = Subscription::new(group.group.order, &topic.queues, |index| group.start(index));
-                &fresh
-            }
-        };
+        let subscription = topic.subscription_of(group);
         let others = OtherQueues::of(queue.id.0, topic.moved_through, &topic.queues, subscription.cursors());
         let mut offsets = messages.iter().map(|queued| queued.offset);
         offsets.find(|offset| index.get(offset.0).is_some_and(|message| others.hold_back(&message)))

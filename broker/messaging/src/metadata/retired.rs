@@ -2,8 +2,8 @@
 //! are consumed in every broker group.
 //!
 //! A retired queue keeps its messages until retention deletes them. If a reset or a new consumer group makes them
-//! unconsumed again, the queue returns to the routes. So a late or wrong decision here delays the
-//! messages of a consumer group, but loses none.
+//! unconsumed again, the queue returns to the routes. So a late or wrong decision here delays the messages of a
+//! consumer group, but loses none.
 
 use std::collections::BTreeMap;
 

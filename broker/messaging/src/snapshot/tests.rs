@@ -80,15 +80,12 @@ fn user(name: &str) -> Item {
 }
 
 fn topic(name: &str) -> Item {
-    Item::Topic(Box::new(Topic {
-        name: TopicName::new(name).unwrap(),
-        kind: TopicKind::Normal,
-        queues: QueueCount::new(2).unwrap(),
-        revision: Revision(2),
-        history: None,
-        owner: None,
-        settings: Default::default(),
-    }))
+    Item::Topic(Box::new(Topic::new(
+        TopicName::new(name).unwrap(),
+        TopicKind::Normal,
+        QueueCount::new(2).unwrap(),
+        Revision(2),
+    )))
 }
 
 /// An empty text is a free number.
